@@ -1,4 +1,4 @@
-//! Building a bundle: each component and userland on its own and in parallel, then the images.
+//! Building a bundle: each component and userland on its own, then the images.
 //! What is up to date is not built again, and what a failed build finished stays.
 
 mod command;
@@ -36,16 +36,17 @@ pub struct Options {
     pub bundle: Utf8PathBuf,
     /// What is needed only for building it again faster.
     pub build: Utf8PathBuf,
-    /// How many components are built at a time; each uses more than one processor.
+    /// How many components are built at a time; each uses all processors, and builds that run at the same time both
+    /// compile the packages that they share.
     pub jobs: usize,
-    /// The minor version of Kubernetes, such as `1.35`; by default the newest.
+    /// The minor version of Kubernetes, such as `1.35`, if not the default one.
     pub kubernetes: Option<String>,
 }
 
 impl Options {
     /// Returns the usual places below kayak's cache directory.
     pub fn in_cache(cache: &Utf8Path) -> Self {
-        Self { bundle: cache.join("bundle"), build: cache.join("build"), jobs: 2, kubernetes: None }
+        Self { bundle: cache.join("bundle"), build: cache.join("build"), jobs: 1, kubernetes: None }
     }
 }
 

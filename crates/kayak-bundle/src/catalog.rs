@@ -16,9 +16,11 @@ static COMPONENTS: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../components"
 /// The file that describes a component.
 const DESCRIPTION: &str = "component.yaml";
 
-/// Each minor version of Kubernetes has a folder, and a bundle holds one of them. The folders of older versions only have
-/// the files that differ from those of the newest.
+/// Each minor version of Kubernetes has a folder, and a bundle holds one of them. The folders of other versions only have
+/// the files that differ from those of the default one.
 const KUBERNETES: &str = "kubernetes-";
+/// The minor version of clusters that name none. The other components share its modules.
+const DEFAULT_MINOR: &str = "1.36";
 
 /// The host part of every image reference. It names no registry: nodes are given all their images.
 const REGISTRY: &str = "kayak.local";
@@ -137,15 +139,15 @@ struct Userlands {
 }
 
 impl Catalog {
-    /// Reads the embedded descriptions, with the newest Kubernetes.
+    /// Reads the embedded descriptions, with the default Kubernetes.
     pub fn embedded() -> Result<Self, CatalogError> {
         Self::with_kubernetes(None)
     }
 
-    /// Reads the embedded descriptions with a minor version of Kubernetes, such as `1.35`, or else the newest.
+    /// Reads the embedded descriptions with a minor version of Kubernetes, such as `1.35`, or else the default one.
     pub fn with_kubernetes(minor: Option<&str>) -> Result<Self, CatalogError> {
         let known = minors();
-        let minor = minor.or(known.first().copied()).unwrap_or_default();
+        let minor = minor.unwrap_or(DEFAULT_MINOR);
         if !known.contains(&minor) {
             let known = known.into_iter().map(str::to_owned).collect();
             return Err(CatalogError::NoKubernetes { minor: minor.to_owned(), known });
@@ -246,10 +248,7 @@ fn minors() -> Vec<&'static str> {
 
 /// Returns the folder with the files that a component's own folder lacks.
 fn base(name: &str) -> String {
-    match minors().first().filter(|_| name.starts_with(KUBERNETES)) {
-        Some(newest) => format!("{KUBERNETES}{newest}"),
-        None => name.to_owned(),
-    }
+    if name.starts_with(KUBERNETES) { format!("{KUBERNETES}{DEFAULT_MINOR}") } else { name.to_owned() }
 }
 
 /// Returns the files that every image holds, by their path in it.
@@ -331,9 +330,9 @@ mod tests {
     }
 
     #[test]
-    fn a_catalog_has_one_kubernetes_by_default_the_newest() {
+    fn a_catalog_has_one_kubernetes() {
         let known = minors();
-        assert_eq!(known[..2], ["1.36", "1.35"]);
+        assert_eq!(known, ["1.37", "1.36", "1.35"]);
         for minor in &known {
             let catalog = Catalog::with_kubernetes(Some(minor)).unwrap();
             let versions = catalog.components().iter().filter(|found| found.name.starts_with(KUBERNETES));

@@ -64,7 +64,7 @@ pub struct Config {
     pub name: String,
     /// How much memory and CPU time the control plane may use.
     pub profile: Profile,
-    /// Minor version of Kubernetes, such as `"1.35"`, in quotes. By default the newest that this version of kayak has.
+    /// Minor version of Kubernetes, in quotes: `"1.35"`, `"1.36"` or `"1.37"`. The default is 1.36, and rises with newer versions of kayak.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(example = "1.35")]
     pub kubernetes: Option<String>,

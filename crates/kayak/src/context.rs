@@ -135,7 +135,7 @@ impl Context {
     }
 
     /// Opens the bundle, and builds it first if it lacks an image of this kayak.
-    /// `kubernetes` is a minor version, by default the newest.
+    /// `kubernetes` is a minor version, if not the default one.
     pub fn bundle(&self, progress: &Progress, kubernetes: Option<&str>) -> Result<Bundle, CommandError> {
         self.build_bundle(progress, kubernetes).map_err(CommandError::from_cause)
     }
@@ -195,7 +195,7 @@ pub fn block_on<T>(work: impl Future<Output = Result<T, CommandError>>) -> Resul
 }
 
 /// Returns the images of this version of kayak by tag, whether or not the bundle is built. `minor` is the version of
-/// Kubernetes, by default the newest.
+/// Kubernetes, if not the default one.
 pub fn images(minor: Option<&str>) -> Result<Images, CommandError> {
     let catalog = Catalog::with_kubernetes(minor)?;
     let image = |name| catalog.reference(name, None).ok_or(ContextError::NoImage(name));

@@ -175,7 +175,8 @@ fn go_build(component: &Component, source: Utf8PathBuf, output: &Utf8Path) -> In
     if go.cgo {
         ldflags.push("-linkmode external -extldflags -static".to_owned());
     }
-    let fixed = ["go", "build", "-trimpath", "-buildvcs=false", "-o"];
+    // The linker drops debug information (`-w`), so the compiler need not generate it.
+    let fixed = ["go", "build", "-trimpath", "-buildvcs=false", "-gcflags=all=-dwarf=false", "-o"];
     let mut arguments: Vec<_> = fixed.map(str::to_owned).into();
     arguments.push(format!("{output}/"));
     let tags: Vec<_> = SHARED_TAGS.into_iter().chain(go.tags.iter().map(String::as_str)).collect();
@@ -185,6 +186,9 @@ fn go_build(component: &Component, source: Utf8PathBuf, output: &Utf8Path) -> In
     let environment = vec![
         ("CGO_ENABLED", if go.cgo { "1" } else { "0" }.to_owned()),
         ("GOFLAGS", "-mod=readonly".to_owned()),
+        // The compiler collects garbage less often, as long as two of it fit into a machine with 4 GiB.
+        ("GOGC", "400".to_owned()),
+        ("GOMEMLIMIT", "1500MiB".to_owned()),
         ("GOTOOLCHAIN", "local".to_owned()),
         ("GOWORK", "off".to_owned()),
     ];

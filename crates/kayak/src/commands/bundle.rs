@@ -14,10 +14,10 @@ pub enum BundleCommand {
     /// Build missing and changed components from pinned upstream sources
     Build {
         /// How many components to build in parallel
-        #[arg(long, default_value_t = 2, value_name = "N")]
+        #[arg(long, default_value_t = 1, value_name = "N")]
         jobs: usize,
 
-        /// The minor version of Kubernetes, such as `1.35`; by default the newest
+        /// The minor version of Kubernetes, such as `1.35`, if not the default one
         #[arg(long, value_name = "MINOR")]
         kubernetes: Option<String>,
     },
