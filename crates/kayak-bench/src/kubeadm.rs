@@ -239,9 +239,10 @@ pub async fn build(env: &Environment, module: &Utf8Path, version: &str) -> Resul
     let output = env.cache.join("bench");
     fs::create_dir_all(&output)?;
     let mut go = Command::new("go");
-    go.args(["build", "-trimpath", "-buildvcs=false"]);
+    // With the flags of the bundle, Go takes most packages from its cache.
+    go.args(["build", "-trimpath", "-buildvcs=false", "-gcflags=all=-dwarf=false", "-tags=netgo,osusergo"]);
     go.arg(format!("-ldflags=-s -w -X k8s.io/component-base/version.gitVersion={version}"));
-    go.args(["-o", &format!("{output}/"), "tool"]);
+    go.args(["-o", &format!("{output}/"), "k8s.io/kubernetes/cmd/kubeadm"]);
     go.current_dir(module).env("CGO_ENABLED", "0").env("GOFLAGS", "-mod=readonly").env("GOWORK", "off");
     command::run(&mut go).await?;
     Ok(output.join("kubeadm"))

@@ -22,7 +22,7 @@ pub struct SeriesArgs {
     pub runs: u32,
 
     /// kubeadm's Go module
-    #[arg(long, default_value = "bench/kubeadm", value_name = "DIR")]
+    #[arg(long, default_value = "bench/upstream", value_name = "DIR")]
     pub kubeadm: Utf8PathBuf,
 
     #[command(flatten)]

@@ -13,6 +13,7 @@ mod checkpoints;
 mod cis_benchmark;
 mod client;
 mod cluster;
+mod conformance;
 mod control_plane;
 mod diagnostics;
 mod drill;
@@ -205,13 +206,14 @@ const UPGRADES_SOAK: Scenarios<fn()> = scenarios![
 ];
 
 /// Ordered by cost, so that most errors are found early.
-fn stages() -> [Stage; 5] {
+fn stages() -> [Stage; 6] {
     [
         Stage::separate("alone", 1, ALONE, ALONE_SOAK),
         Stage::shared("one-node", pivot::bring_up, ONE_NODE, ONE_NODE_SOAK),
         Stage::separate("own-cluster", 2, OWN_CLUSTER, OWN_CLUSTER_SOAK),
         Stage::shared("six-nodes", six_nodes::bring_up, SIX_NODES, SIX_NODES_SOAK),
         Stage::separate("upgrades", 1, &[], UPGRADES_SOAK),
+        Stage::separate("conformance", 1, &[], scenarios![conformance::upstream_conformance_tests_pass]),
     ]
 }
 
