@@ -3,7 +3,9 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use fs_err as fs;
@@ -11,6 +13,8 @@ use kayak_core::chain::chain;
 use kayak_core::format::FormatError;
 use kayak_core::names::KUBE_APISERVER;
 use kayak_core::node::{Frontend, NodeConfig};
+use kayak_core::paths::BINARY;
+use kayak_core::ports::ETCD_CLIENT_PORT;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -20,7 +24,7 @@ use crate::api_address::{self, ApiAddress};
 use crate::content::{self, Digests};
 use crate::controllers::{self, Controllers};
 use crate::databases::Databases;
-use crate::load_balancer::Limits;
+use crate::load_balancer::{Clients, Handover, Limits};
 use crate::role::Role;
 use crate::status::{StatusError, StatusStore};
 use crate::supervise::Supervisor;
@@ -28,12 +32,14 @@ use crate::tasks::TaskGroups;
 use crate::vip::Vip;
 use crate::{
     address, approver, certificates, checkpoint, etcd, images, leases, load_balancer, nat_exemption,
-    pod_network, prepare, registration, remote_members, replicas, role, settings, status, vip,
+    pod_network, prepare, programs, registration, remote_members, replicas, role, settings, status, vip,
 };
 
 const OPEN_FILES: u64 = 65_536;
 const SUBJECT: &str = "configuration";
 const PREPARE_RETRY: Duration = Duration::from_secs(1);
+/// How long a new agent waits for its load balancer to find the instances, before it restarts containerd anyway.
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 const VIP_RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, thiserror::Error)]
@@ -56,11 +62,16 @@ pub enum AgentError {
     Status(StatusError),
     #[error("failed to watch the node's configuration")]
     Watch(#[source] io::Error),
+    #[error("failed to hand over to the next agent")]
+    Handover(#[source] io::Error),
 }
 
-/// Runs the agent until SIGTERM or SIGINT.
+/// Runs the agent until SIGTERM or SIGINT. At SIGHUP it replaces itself by the node's current kayak.
 pub fn run(config_path: &Path) -> Result<(), AgentError> {
     raise_open_files().map_err(AgentError::OpenFiles)?;
+    if programs::joined::restore() {
+        return Err(execute_next(Stdio::null()));
+    }
     // The agent mostly waits, and each further thread would need memory for its allocations.
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(AgentError::Runtime)?;
@@ -96,11 +107,17 @@ fn raise_open_files() -> rustix::io::Result<()> {
 async fn serve(config_path: &Path) -> Result<(), AgentError> {
     let mut terminate = signal(SignalKind::terminate()).map_err(AgentError::Signals)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(AgentError::Signals)?;
+    let mut replace = signal(SignalKind::hangup()).map_err(AgentError::Signals)?;
+    let inherited = Handover::receive(io::stdin()).map_err(AgentError::Handover)?;
     let status_store = StatusStore::new();
     status::serve(&status_store).map_err(AgentError::Status)?;
-    let mut agent = Agent::new(status_store);
+    let mut agent = Agent::new(status_store, inherited);
     tokio::select! {
         ended = agent.follow(config_path) => match ended? {},
+        _ = replace.recv() => {
+            let sockets = agent.clients.handover.send().await.map_err(AgentError::Handover)?;
+            return Err(execute_next(sockets.into()));
+        }
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
     }
@@ -108,22 +125,34 @@ async fn serve(config_path: &Path) -> Result<(), AgentError> {
     Ok(())
 }
 
+/// Returns only if that fails; init then starts another agent. The process stays, so the units remain its children.
+fn execute_next(sockets: Stdio) -> AgentError {
+    tracing::info!("handing over to the next agent");
+    AgentError::Handover(Command::new(BINARY).args(std::env::args_os().skip(1)).stdin(sockets).exec())
+}
+
 struct Agent {
     status_store: StatusStore,
     tasks: TaskGroups,
     units: Supervisor,
     controllers: Controllers,
-    connection_limits: Limits,
+    clients: Clients,
+    /// Whether the agent has yet to continue the connections of the former one.
+    is_taking_over: bool,
     is_stopping: watch::Sender<bool>,
 }
 
 impl Agent {
-    fn new(status_store: StatusStore) -> Self {
+    fn new(status_store: StatusStore, inherited: Option<Handover>) -> Self {
         Self {
             tasks: TaskGroups::default(),
             units: Supervisor::new(status_store.clone()),
             controllers: Controllers::load(controllers::PATH.as_ref(), &status_store),
-            connection_limits: Limits::of_process(&status_store),
+            is_taking_over: inherited.is_some(),
+            clients: Clients {
+                limits: Limits::of_process(&status_store),
+                handover: inherited.unwrap_or_default(),
+            },
             is_stopping: watch::Sender::new(false),
             status_store,
         }
@@ -168,8 +197,14 @@ impl Agent {
         self.controllers.configure(config);
         let controllers = self.controllers.subscribe();
         tasks.ensure("load balancer", frontends(config), |frontends, tasks| {
-            load_balancer::start(frontends, &controllers, &self.connection_limits, status_store, tasks);
+            load_balancer::start(frontends, &controllers, &self.clients, status_store, tasks);
         });
+        if self.is_taking_over {
+            let discovered = status_store.wait(|status| status.frontends.contains_key(KUBE_APISERVER));
+            let _discovered_or_late = timeout(DISCOVERY_TIMEOUT, discovered).await;
+            self.clients.handover.close_rest();
+            self.is_taking_over = false;
+        }
         tasks.ensure("NAT exemption", config.clone(), |config, tasks| {
             tasks.spawn(nat_exemption::run(config.clone(), controllers.clone(), status_store.clone()));
         });
@@ -212,11 +247,6 @@ impl Agent {
         tasks.ensure("controllers", input, |(kubeconfig, _), tasks| {
             tasks.spawn(controllers::run(kubeconfig.clone(), self.controllers.clone()));
         });
-        tasks.ensure("settings", config.joined, |&is_joined, tasks| {
-            if is_joined {
-                tasks.spawn(settings::run(status_store.clone()));
-            }
-        });
         let member = config.candidate.as_ref().and_then(|candidate| digest(&candidate.member_file));
         tasks.ensure("role", (Role::of(config), member), |(role, _), tasks| {
             if let Some(role) = role {
@@ -224,8 +254,10 @@ impl Agent {
             }
         });
         let joined = config.joined.then(|| config.name.clone());
-        tasks.ensure("cluster CA", joined, |joined, tasks| {
+        tasks.ensure("joined machine", joined, |joined, tasks| {
             if let Some(node) = joined {
+                tasks.spawn(settings::run(status_store.clone()));
+                tasks.spawn(programs::joined::run(node.clone(), status_store.clone()));
                 tasks.spawn(role::authority::run(node.clone(), status_store.clone()));
             }
         });
@@ -242,7 +274,7 @@ impl Agent {
             };
             let kubeconfig = &config.kubeconfig;
             let member = etcd::LocalMember::new(&config.name, &controller.etcd);
-            tasks.spawn(member.monitor(status_store.clone()));
+            tasks.spawn(member.run((config.address, ETCD_CLIENT_PORT).into(), status_store.clone()));
             tasks.spawn(remote_members::run(config.clone(), controllers.clone(), status_store.clone()));
             // If machines may join, only the API knows the number of controllers.
             if controller.signer.is_some() || config.candidate.is_some() {
@@ -253,6 +285,9 @@ impl Agent {
             }
             tasks.spawn(approver::run(kubeconfig.clone(), controller.clone(), status_store.clone()));
             tasks.spawn(leases::run(kubeconfig.clone(), config.name.clone(), status_store.clone()));
+            if let Some(reserve) = controller.reserve.clone() {
+                tasks.spawn(checkpoint::reserve_room(config.name.clone(), reserve, status_store.clone()));
+            }
             tasks.spawn(checkpoint::run(config.clone(), status_store.clone()));
         });
 

@@ -1,4 +1,4 @@
-//! A small HTTP/1 client for health checks, with and without TLS.
+//! A small HTTP/1 client for health checks and downloads, with and without TLS.
 //!
 //! Connections are visible to the caller, unlike in a client with a pool: the load balancer must know whether an answer
 //! came over an old connection or over a new one.
@@ -8,11 +8,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use http_body_util::{BodyExt, Empty, Limited};
-use hyper::body::Bytes;
+use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -20,6 +20,8 @@ use crate::tls::{TlsClient, TlsError};
 
 /// The verbose answer of an API server has some kilobytes.
 const BODY_LIMIT: usize = 256 << 10;
+/// A download fails if nothing arrives for this time.
+const STALLED: Duration = Duration::from_secs(30);
 
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
@@ -47,6 +49,10 @@ pub enum HttpError {
     Send(#[source] hyper::Error),
     #[error("failed to read the response")]
     Read(#[source] Box<dyn std::error::Error + Send + Sync>),
+    #[error("the server answers {0}")]
+    Status(StatusCode),
+    #[error("failed to save the response")]
+    Save(#[source] io::Error),
     #[error("`{address}` does not answer within {limit:?}")]
     Timeout { address: SocketAddr, limit: Duration },
 }
@@ -87,13 +93,17 @@ impl Connection {
         Ok(Self { host, sender })
     }
 
-    pub(crate) async fn get(&mut self, path: &str) -> Result<Response, HttpError> {
+    async fn send(&mut self, path: &str) -> Result<hyper::Response<Incoming>, HttpError> {
         let request = Request::get(path)
             .header("Host", &self.host)
             .body(Empty::new())
             .map_err(|source| HttpError::Path { path: path.to_owned(), source })?;
         self.sender.ready().await.map_err(HttpError::Send)?;
-        let response = self.sender.send_request(request).await.map_err(HttpError::Send)?;
+        self.sender.send_request(request).await.map_err(HttpError::Send)
+    }
+
+    pub(crate) async fn get(&mut self, path: &str) -> Result<Response, HttpError> {
+        let response = self.send(path).await?;
         let status = response.status();
         let body = Limited::new(response.into_body(), BODY_LIMIT).collect().await.map_err(HttpError::Read)?;
         Ok(Response { status, body: String::from_utf8_lossy(&body.to_bytes()).into_owned() })
@@ -109,4 +119,25 @@ pub(crate) async fn get(
 ) -> Result<Response, HttpError> {
     let request = async { Connection::open(address, tls).await?.get(path).await };
     timeout(limit, request).await.unwrap_or(Err(HttpError::Timeout { address, limit }))
+}
+
+/// Writes a body of any size to `to`.
+pub(crate) async fn download(
+    address: SocketAddr,
+    tls: &TlsClient,
+    path: &str,
+    to: &mut (impl AsyncWrite + Unpin),
+) -> Result<(), HttpError> {
+    let stalled = |_| HttpError::Timeout { address, limit: STALLED };
+    let mut connection = timeout(STALLED, Connection::open(address, Some(tls))).await.map_err(stalled)??;
+    let mut response = timeout(STALLED, connection.send(path)).await.map_err(stalled)??;
+    if response.status() != StatusCode::OK {
+        return Err(HttpError::Status(response.status()));
+    }
+    while let Some(frame) = timeout(STALLED, response.frame()).await.map_err(stalled)? {
+        if let Some(bytes) = frame.map_err(|error| HttpError::Read(error.into()))?.data_ref() {
+            to.write_all(bytes).await.map_err(HttpError::Save)?;
+        }
+    }
+    to.flush().await.map_err(HttpError::Save)
 }

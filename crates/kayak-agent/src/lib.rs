@@ -32,6 +32,7 @@ mod pod_network;
 pub mod pods;
 mod prepare;
 pub mod probe;
+pub mod programs;
 mod raw;
 mod registration;
 mod remote_members;

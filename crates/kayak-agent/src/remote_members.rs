@@ -85,6 +85,7 @@ mod tests {
                 label: ControllerLabel::default(),
                 signer: None,
                 images: None,
+                reserve: None,
             }),
             ..worker
         };

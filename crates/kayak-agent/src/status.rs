@@ -13,6 +13,8 @@ use fs_err as fs;
 use ipnet::IpNet;
 use kayak_core::node::{CheckpointStatus, InstanceStatus, MemberStatus, Status, UnitStatus, UserPodStatus};
 use kayak_core::paths::STATUS_SOCKET;
+use rustix::net::sockopt::socket_peercred;
+use rustix::process::Pid;
 use tokio::io::{AsyncBufReadExt, AsyncWrite, AsyncWriteExt, BufReader, Lines};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::watch;
@@ -281,6 +283,11 @@ impl Follower {
     pub(crate) async fn connect() -> Result<Self, StatusError> {
         let stream = wait::for_listener(Path::new(STATUS_SOCKET)).await.map_err(StatusError::Connect)?;
         Ok(Self(BufReader::new(stream).lines()))
+    }
+
+    /// Returns the agent's process id.
+    pub(crate) fn pid(&mut self) -> io::Result<Pid> {
+        Ok(socket_peercred(self.0.get_ref().get_ref())?.pid)
     }
 
     /// Returns `None` when the agent has ended.

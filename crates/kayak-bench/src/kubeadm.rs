@@ -94,6 +94,7 @@ impl Kubeadm {
         let address = Ipv4Net::new_assert(node.address, NODES.prefix_len()).into();
         let spec = NodeSpec {
             agent_format: kayak_core::format::AGENT,
+            agent_digest: None,
             id: node.id.clone(),
             image: self.image("node")?.to_owned(),
             network: NodeNetwork::Bridge { address, gateway: GATEWAY.into(), second: None },

@@ -38,9 +38,17 @@ pub fn temporary_pod(component: &Component) -> Value {
 }
 
 pub fn static_pod(component: &Component) -> Value {
-    let mut pod = pod(component.name, &labels(component), &pod_spec(component, Form::Static));
-    // The kubelet restarts the pod when its certificates change.
-    pod["metadata"]["annotations"] = json!({ "kayak/inputs": inputs(component) });
+    let mut spec = pod_spec(component, Form::Static);
+    let mut pod = pod(component.name, &labels(component), &spec);
+    let digest = |spec: &Value| short_digest(spec.to_string().as_bytes());
+    // New CAs change the manifest too, and the mirror pod shows every change.
+    pod["metadata"]["annotations"] =
+        json!({ "kayak/inputs": inputs(component), "kayak/spec": digest(&spec) });
+    // For these fields the agent restarts the container (`kayak-agent/src/etcd/restart.rs`). Others need a new pod.
+    for field in ["image", "command", "args", "env"] {
+        spec["containers"][0][field].take();
+    }
+    pod["metadata"]["uid"] = json!(digest(&spec));
     pod
 }
 

@@ -13,8 +13,10 @@ use serde_json::{Value, json};
 pub const FORMAT: u64 = 2;
 
 /// The version of what runs in nodes. Raise it when the agent of an older kayak would not work with the files or pods of this
-/// one, and with every new containerd: `up` then restarts the nodes, one after another.
-pub const AGENT: u64 = 3;
+/// one, and with every new containerd: `up` then drains the nodes and replaces all their programs, not only the agent.
+pub const AGENT: u64 = 4;
+/// The first version whose programs can be replaced while the node runs. Older nodes restart.
+pub const UPDATABLE_AGENT: u64 = 4;
 
 const FIELD: &str = "format";
 

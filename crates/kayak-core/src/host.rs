@@ -7,6 +7,7 @@ pub(crate) use units::{EVICTION_BYTES, EVICTION_INODES};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use crate::checkpoint::reserve::Reserve;
 use crate::cluster::{Cluster, Node, Role};
 use crate::component::{self, etcd};
 use crate::config::NetworkMode;
@@ -178,6 +179,10 @@ fn config(cluster: &Cluster, node: &Node) -> NodeConfig {
             label: cluster.config.controller_label.clone(),
             signer: signer(cluster),
             images: Some(node.at(IMAGES_PORT)),
+            reserve: Some(Reserve {
+                image: cluster.images.pause.clone(),
+                max_pods: units::max_pods(cluster),
+            }),
         }),
         candidate: control::candidate(cluster),
         joined: cluster.joined.is_some(),

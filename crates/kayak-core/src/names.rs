@@ -69,6 +69,11 @@ pub const CA_ANNOTATION: &str = "kayak/ca";
 
 /// The annotation of [`CONTROLLERS_CONFIG_MAP`] with the joined node whose etcd member gets new settings.
 pub const CHANGING_ETCD: &str = "kayak/changing-etcd";
+/// The annotation of a joined machine's Node with its agent's [version](crate::format::AGENT), a hyphen, and the SHA-256
+/// digest of the agent's program. It is empty from an update until the new programs work.
+pub const AGENT_DIGEST: &str = "kayak/agent";
+/// The annotation that asks a joined machine's agent to install the programs of the controller with this name.
+pub const UPDATE_FROM: &str = "kayak/update-from";
 /// The annotation of nodes that kayak cordoned for a restart.
 pub const CORDONED: &str = "kayak/cordoned";
 /// The annotation on a joining machine's certificate request with its address, or with both, separated by a comma.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
+use crate::checkpoint::reserve::Reserve;
 use crate::config::{ControllerLabel, NetworkProvider};
 use crate::object::digest;
 use crate::pod_network::PodNetwork;
@@ -107,6 +108,9 @@ pub struct Controller {
     /// The address of the server for images that no registry has. Agents of earlier versions have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub images: Option<SocketAddr>,
+    /// Room for checkpoints. Files of earlier versions have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reserve: Option<Reserve>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,6 +8,8 @@ pub const STATUS_SOCKET: &str = "/run/kayak/agent.sock";
 pub const BINARY: &str = "/usr/bin/kayak";
 /// The directory with the copy of the program that control-plane pods mount.
 pub const BINARY_DIR: &str = "/opt/kayak/bin";
+/// The directories of containerd, the kubelet and the other programs that an upgrade replaces in a running node.
+pub const PROGRAM_DIRS: [&str; 2] = ["/usr/local/bin", "/opt/cni/bin"];
 /// The directory of the units' logs, `NAME.log` each.
 pub const LOG_DIR: &str = "/var/log/kayak";
 /// The directory of the units' pid files.

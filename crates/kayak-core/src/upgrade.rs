@@ -120,17 +120,18 @@ pub fn version(reference: &str) -> &str {
     tagged.rsplit(':').next().unwrap_or(tagged)
 }
 
-/// Measured on 2 cores: a node restarts in half a minute, and an API server is replaced in a quarter. The other
-/// components are replaced at the same time.
+/// Measured on 2 cores: a node restarts in half a minute; its programs or an API server are replaced in a quarter. The
+/// other components are replaced at the same time.
 fn seconds(plan: &Plan, controllers: usize) -> u64 {
     let steps = || plan.phases.iter().flat_map(|phase| &phase.steps);
     let restarts = steps().filter(|step| matches!(step, Step::StartNode(_))).count() as u64;
+    let updates = steps().filter(|step| matches!(step, Step::UpdateNode(_) | Step::UpdateJoined { .. }));
     let replaces_api = steps().any(|step| match step {
         Step::Apply(ids) | Step::Revert(ids) => ids.iter().any(|id| id.name == KUBE_APISERVER),
         _ => false,
     });
     let rollout = if replaces_api { 15 * controllers as u64 } else { 0 };
-    3 * plan.phases.len() as u64 + 30 * restarts + rollout
+    3 * plan.phases.len() as u64 + 30 * restarts + 15 * updates.count() as u64 + rollout
 }
 
 /// Lists the pods on nodes that stop or are drained.

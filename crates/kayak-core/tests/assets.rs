@@ -261,7 +261,6 @@ fn differs_as_allowed(temporary: &Component, component: &Component) {
     let mut differing = BTreeSet::new();
     differences("", &temporary, &own, &mut differing);
     let allowed = [
-        "/containers/0/args",
         "/containers/0/livenessProbe",
         "/automountServiceAccountToken",
         "/containers/0/resources",
@@ -270,7 +269,8 @@ fn differs_as_allowed(temporary: &Component, component: &Component) {
         "/terminationGracePeriodSeconds",
         "/topologySpreadConstraints",
     ];
-    for path in differing {
+    // Flags are compared below.
+    for path in differing.iter().filter(|path| !path.starts_with("/containers/0/args")) {
         assert!(allowed.contains(&path.as_str()), "{} differs in {path}", component.name);
     }
     let temporary_flags = component::temporary_flags(component.name);

@@ -46,7 +46,7 @@ pub enum ApiError {
 }
 
 impl ApiError {
-    fn object(action: &'static str, id: &ObjectId) -> impl FnOnce(kube::Error) -> Self {
+    pub(crate) fn object(action: &'static str, id: &ObjectId) -> impl FnOnce(kube::Error) -> Self {
         let id = id.to_string();
         move |source| Self::Object { action, id, source: Box::new(source) }
     }

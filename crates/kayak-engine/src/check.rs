@@ -127,6 +127,9 @@ fn verdicts<'a>(cluster: &'a ClusterHandle, check: &'a Check) -> BoxStream<'a, V
         Check::ApiServes => api_serves(cluster).boxed(),
         Check::RolledOut(id) => workload(cluster, id),
         Check::Absent(id) => absent(cluster, id),
+        Check::NodeUpdated(name) => object(cluster, &node_id(name), |seen| {
+            crate::programs::updated(seen, &cluster.assets.cluster.images.kubernetes_version)
+        }),
         Check::Registered(name) => object(cluster, &node_id(name), registered),
         Check::NodeReady(name) => {
             object(cluster, &node_id(name), |seen| node_ready(&cluster.assets.cluster, seen))

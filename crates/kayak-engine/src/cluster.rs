@@ -22,6 +22,7 @@ use crate::agents::{Agents, Reported};
 use crate::api::{self, ApiError};
 use crate::driver::{ClusterNetwork, ClusterSpec, Driver, Mount, NodeId, NodeNetwork, NodeSpec};
 use crate::failure;
+use crate::programs::OWN_DIGEST;
 
 /// The timeout of `/readyz`: the agent's load balancer holds the request while no API server is ready.
 const READYZ_TIMEOUT: Duration = FRONTEND_HOLDS.saturating_add(Duration::from_secs(2));
@@ -81,6 +82,7 @@ impl ClusterHandle {
         };
         NodeSpec {
             agent_format: kayak_core::format::AGENT,
+            agent_digest: OWN_DIGEST.clone(),
             id: self.node_id(&node.name),
             image: cluster.images.node.clone(),
             network,
@@ -133,6 +135,8 @@ impl ClusterHandle {
             Check::SelfHostedInstance { node, component } => (Some(node.clone()), Some(component)),
             Check::RolledOut(id) => (first(), Some(&id.name)),
             Check::Answers(component) => (first(), Some(component)),
+            // The node may be on another machine.
+            Check::NodeUpdated(_) => (None, None),
             Check::ApiServes | Check::Absent(_) => (first(), None),
         };
         let Some(node) = node else { return Vec::new() };

@@ -58,6 +58,7 @@ fn is_of_control_plane(check: &Check) -> bool {
         | Check::Member(_)
         | Check::MemberUpdated(_)
         | Check::Registered(_)
+        | Check::NodeUpdated(_)
         | Check::NodeReady(_)
         | Check::RolledOut(_)
         | Check::Absent(_) => false,

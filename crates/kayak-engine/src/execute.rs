@@ -10,13 +10,15 @@ use kayak_core::assets::{AssetsError, Content};
 use kayak_core::cause::Failure;
 use kayak_core::chain::chain;
 use kayak_core::cluster::Node;
-use kayak_core::names::{KUBE_APISERVER, TEMPORARY_PREFIX};
+use kayak_core::names::{KUBE_APISERVER, TEMPORARY_PREFIX, UPDATE_FROM};
 use kayak_core::object::ObjectId;
 use kayak_core::paths::{
     BINARY, BINARY_DIR, ETCD_BOOTSTRAP_FILE, ETCD_ORDER_FILE, ETCD_SNAPSHOT_FILE, MANIFEST_DIR,
 };
-use kayak_core::plan::{Check, Phase, Step, temporary_mirrors};
+use kayak_core::plan::{Check, Phase, PhaseId, Step, node_id, temporary_mirrors};
 use kayak_core::registry::REGISTRIES_DIR;
+use kube::api::{Patch, PatchParams};
+use serde_json::json;
 
 use crate::api::{self, ApiError};
 use crate::asset_dir::{self, AssetDirError};
@@ -72,7 +74,7 @@ impl Executor<'_> {
         let start = Instant::now();
         (self.report)(Event::PhaseStarted { phase: phase.id });
         for steps in phase.steps.chunk_by(|one, next| one.node().is_some() && next.node().is_some()) {
-            self.parallel(steps).await?;
+            self.parallel(phase.id, steps).await?;
         }
         let waits: FuturesUnordered<_> = phase
             .gate
@@ -89,7 +91,7 @@ impl Executor<'_> {
     }
 
     /// Executes the steps of each node in order, and several nodes at the same time.
-    async fn parallel(&self, steps: &[Step]) -> Result<(), ExecuteError> {
+    async fn parallel(&self, phase: PhaseId, steps: &[Step]) -> Result<(), ExecuteError> {
         let mut nodes: BTreeMap<Option<&str>, Vec<&Step>> = BTreeMap::new();
         for step in steps {
             nodes.entry(step.node()).or_default().push(step);
@@ -98,7 +100,7 @@ impl Executor<'_> {
             for step in steps {
                 let (start, text) = (Instant::now(), step.to_string());
                 (self.report)(Event::StepStarted { step: text.clone() });
-                self.step(step).await?;
+                self.step(phase, step).await?;
                 (self.report)(Event::StepDone { step: text, seconds: start.elapsed().as_secs_f64() });
             }
             Ok(())
@@ -106,7 +108,7 @@ impl Executor<'_> {
         stream::iter(nodes).buffer_unordered(PARALLEL).try_collect().await
     }
 
-    async fn step(&self, step: &Step) -> Result<(), ExecuteError> {
+    async fn step(&self, phase: PhaseId, step: &Step) -> Result<(), ExecuteError> {
         let (cluster, driver) = (self.cluster, &self.cluster.driver);
         match step {
             Step::WriteAssets { .. } => asset_dir::write(self.directory, &cluster.assets)?,
@@ -123,6 +125,11 @@ impl Executor<'_> {
             }
             Step::WriteFiles { node, paths } => self.write_files(node, paths).await?,
             Step::InstallKayak(node) => install_kayak(cluster, node).await?,
+            Step::UpdateNode(name) => {
+                driver.update(&cluster.node_spec(self.node(name)?)).await?;
+                cluster.forget(name);
+            }
+            Step::UpdateJoined { node, from } => self.update_joined(node, from).await?,
             Step::StopNode(name) => driver.stop(&cluster.node_id(name)).await?,
             Step::StartNode(name) => driver.start(&cluster.node_id(name)).await?,
             Step::PlaceTemporary(node) => self.place_temporary(node).await?,
@@ -134,7 +141,7 @@ impl Executor<'_> {
                 self.remove_manifests(node, |path| path != api_server).await?;
             }
             Step::RemoveTemporary(node) => self.remove_temporary(node).await?,
-            Step::Drain(node) if self.node(node).is_ok() => {
+            Step::Drain(node) if phase != PhaseId::Remove => {
                 drain::drain_for_restart(cluster, node, self.timeout, self.report).await?;
             }
             Step::Drain(node) => drain::drain(cluster, node, self.timeout, self.report).await?,
@@ -152,6 +159,24 @@ impl Executor<'_> {
     fn node(&self, name: &str) -> Result<&Node, ExecuteError> {
         let mut nodes = self.cluster.assets.cluster.nodes.iter();
         nodes.find(|node| node.name == name).ok_or_else(|| ExecuteError::NotAnAsset(name.into()))
+    }
+
+    async fn update_joined(&self, node: &str, from: &str) -> Result<(), ExecuteError> {
+        self.request_update(node, Some(from)).await?;
+        let updated =
+            check::wait(self.cluster, &Check::NodeUpdated(node.into()), self.timeout, self.report).await;
+        if updated.is_err() {
+            // Otherwise the node might be updated days later, unattended.
+            self.request_update(node, None).await?;
+        }
+        Ok(updated?)
+    }
+
+    async fn request_update(&self, node: &str, from: Option<&str>) -> Result<(), ApiError> {
+        let (id, request) = (node_id(node), json!({ "metadata": { "annotations": { UPDATE_FROM: from } } }));
+        let nodes = api::handle(self.cluster.client(), &id);
+        let patched = nodes.patch(node, &PatchParams::default(), &Patch::Merge(request)).await;
+        patched.map(drop).map_err(ApiError::object("annotate", &id))
     }
 
     async fn put_private(&self, node: &str, path: &str, bytes: Vec<u8>) -> Result<(), ExecuteError> {

@@ -91,6 +91,7 @@ fn workload(check: &Check) -> Option<&str> {
         | Check::CheckpointsIdle(_)
         | Check::Absent(_)
         | Check::Registered(_)
+        | Check::NodeUpdated(_)
         | Check::NodeReady(_) => None,
     }
 }

@@ -22,6 +22,7 @@ mod machine;
 mod netlink;
 pub mod observe;
 pub mod preflight;
+mod programs;
 pub mod reconcile;
 pub mod recover;
 pub mod remote;

@@ -12,7 +12,7 @@ use kayak_core::format;
 use kayak_core::node::NodeConfig;
 use kayak_core::object::Object;
 use kayak_core::paths::{CHECKPOINTS_DIR, ETCD_JOINED_FILE, KUBELET_PKI, NODE_CONFIG};
-use kayak_core::plan::{ApiSeen, AssetsSeen, Check, ContainerState, Fact, NodeSeen, Observed};
+use kayak_core::plan::{ApiSeen, AssetsSeen, Check, ContainerState, Fact, NodeSeen, Observed, Update};
 use kayak_core::registry::WRITTEN;
 use time::OffsetDateTime;
 
@@ -88,6 +88,21 @@ async fn stale_nodes(
     Ok((stale, down))
 }
 
+/// Returns what only a restart of a node changes, and which programs are replaced without one.
+async fn compare_spec(
+    cluster: &ClusterHandle,
+    node: &Node,
+) -> Result<(Vec<String>, Option<Update>), DriverError> {
+    let desired = cluster.node_spec(node);
+    let Some(spec) = cluster.driver.spec(&desired.id).await? else { return Ok((Vec::new(), None)) };
+    let (mut outdated, mut update) = (spec.differs_from(&desired), spec.update_to(&desired));
+    // The node of a machine that joined may run newer programs than the machine has: the cluster updates it.
+    if cluster.assets.cluster.joined.is_some() && update.take() == Some(Update::All) {
+        outdated.push("its image".into());
+    }
+    Ok((outdated, update))
+}
+
 async fn observe_node(
     cluster: &ClusterHandle,
     node: &Node,
@@ -95,10 +110,7 @@ async fn observe_node(
 ) -> Result<NodeSeen, DriverError> {
     let (name, id) = (node.name.as_str(), cluster.node_id(&node.name));
     let container = cluster.driver.state(&id).await?;
-    let mut outdated = match cluster.driver.spec(&id).await? {
-        Some(spec) => spec.differs_from(&cluster.node_spec(node)),
-        None => Vec::new(),
-    };
+    let (mut outdated, update) = compare_spec(cluster, node).await?;
     let get = async |path: &str| match container {
         ContainerState::Absent => Ok(None),
         ContainerState::Stopped | ContainerState::Running => {
@@ -158,7 +170,7 @@ async fn observe_node(
         let record = get(&format!("{CHECKPOINTS_DIR}/{component}/{CURRENT}/{RECORD}")).await?;
         checkpoints = checkpoints && record.is_some();
     }
-    Ok(NodeSeen { container, outdated, stale_files, missing_images, temporary, member, checkpoints })
+    Ok(NodeSeen { container, outdated, update, stale_files, missing_images, temporary, member, checkpoints })
 }
 
 /// An API that rejects the configuration is an error, not an unknown API.

@@ -12,7 +12,7 @@ use kayak_core::object::{Object, ObjectId};
 use kayak_core::pki::is_root;
 use kayak_core::plan::{
     ContainerState, Desired, Fact, Misnamed, Named, NodeSeen, Observed, PhaseId, Plan, Relabelling, Step,
-    Violation, is_former_secret, lint, plan, relabelling,
+    Update, Violation, is_former_secret, lint, plan, relabelling,
 };
 use serde::{Deserialize, Serialize};
 
@@ -126,7 +126,10 @@ pub async fn decide(
     issued: &BTreeMap<String, String>,
     named: &Named,
 ) -> Result<Decision, ReconcileError> {
-    let observed = observe(cluster, directory, issued).await?;
+    let mut observed = observe(cluster, directory, issued).await?;
+    if named.keep_programs {
+        observed.accept_programs();
+    }
     if let Some(id) = lost_key(&observed) {
         return Err(ReconcileError::LostKey { id: id.into(), directory: directory.into() });
     }
@@ -230,7 +233,8 @@ async fn provide_images(
         .collect();
     let loads = decision.steps().any(|step| matches!(step, Step::LoadImages { .. }));
     let is_new = |node: &&NodeSeen| node.container == ContainerState::Absent || !node.outdated.is_empty();
-    if loads || created.iter().any(is_new) {
+    let updates = decision.observed.nodes.values().any(|node| node.update == Some(Update::All));
+    if loads || updates || created.iter().any(is_new) {
         (options.build_bundle)().map_err(ReconcileError::Bundle)?;
     }
     if created.is_empty() {

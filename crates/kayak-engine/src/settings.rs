@@ -51,7 +51,9 @@ pub(crate) async fn check(cluster: &ClusterHandle, seen: &Observed) -> Result<()
         if changes(&node.name, &config) {
             // A node that has lost its disk has no configuration, and another version of kayak may have had other rules.
             let present = read(&config).await?.and_then(|present| Config::parse(&present).ok());
-            let refused = present.and_then(|present| cluster.assets.cluster.config.refused_change(&present));
+            let is_stopped = seen.has_left_former_addresses();
+            let refused = present
+                .and_then(|present| cluster.assets.cluster.config.refused_change(&present, is_stopped));
             refused.map_or(Ok(()), Err)?;
         }
         let files = cluster.assets.node_files(&node.name);

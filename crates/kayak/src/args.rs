@@ -47,7 +47,7 @@ pub struct NamedArgs {
 impl NamedArgs {
     pub fn named(&self) -> Named {
         let [revert, remove] = [&self.revert, &self.remove].map(|names| names.iter().cloned().collect());
-        Named { revert, remove, recover: None }
+        Named { revert, remove, ..Named::default() }
     }
 }
 

@@ -118,7 +118,7 @@ impl<'a> Session<'a> {
     /// Starts what does not run of a cluster, with the assets that this machine keeps, and waits until it is healthy.
     pub fn resume(&self, cluster: &str) -> Result<(), CommandError> {
         let assets = asset_dir::read(&self.cx.dirs.assets(cluster))?;
-        self.reconcile(Rendering::kept(assets)?, &Named::default(), None).map(drop)
+        self.reconcile(Rendering::kept(assets)?, &Named::keeping_programs(), None).map(drop)
     }
 }
 
@@ -146,10 +146,15 @@ pub fn apply(
 }
 
 /// Brings a cluster up from rendered assets.
-pub fn bring_up_kept(cx: &Context, assets: &Utf8Path, args: &RunArgs) -> Result<ExitCode, CommandError> {
+pub fn bring_up_kept(
+    cx: &Context,
+    assets: &Utf8Path,
+    named: &Named,
+    args: &RunArgs,
+) -> Result<ExitCode, CommandError> {
     let session = Session::begin(cx, &asset_dir::read(assets)?.cluster, args)?;
     // Another kayak may have changed the assets before this one had the lock.
-    session.bring_up(Rendering::kept(block_on(cx.assets(assets))?)?, &Named::default(), None)
+    session.bring_up(Rendering::kept(block_on(cx.assets(assets))?)?, named, None)
 }
 
 /// Asks before a destructive change, unless `yes` was given.

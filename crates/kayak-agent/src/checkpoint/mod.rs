@@ -5,6 +5,7 @@
 
 mod api;
 mod observe;
+mod reserve;
 mod store;
 mod user_pods;
 
@@ -33,6 +34,7 @@ use crate::status::StatusStore;
 use crate::{files, pods, supervise};
 use api::FetchError;
 use observe::{API_TIMEOUT, Kept, NodeView, now, observe};
+pub(crate) use reserve::run as reserve_room;
 use store::{Generation, Generations, Store};
 #[cfg(fuzzing)]
 pub use user_pods::decode;
@@ -207,6 +209,7 @@ impl Checkpoint {
         let pod = self.store.read(name)?;
         // Before the manifest, whose volumes are behind this link.
         self.store.select(name)?;
+        files::remove(&reserve::placeholder(self.component))?;
         files::write_private(&self.manifest, &pod)
     }
 
@@ -305,7 +308,8 @@ fn remove_all(status_store: &StatusStore) {
     let mut is_done = true;
     for component in COMPONENTS {
         let store = Store::of_component(Path::new(CHECKPOINTS_DIR).join(component));
-        match files::remove(&manifest(component)).and_then(|()| store.remove()) {
+        let pods = [manifest(component), reserve::placeholder(component)];
+        match pods.iter().try_for_each(|pod| files::remove(pod)).and_then(|()| store.remove()) {
             Ok(()) => status_store.resolved(&subject(component)),
             Err(error) => {
                 is_done = false;

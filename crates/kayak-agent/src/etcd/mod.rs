@@ -8,6 +8,7 @@ mod quota;
 mod recovery;
 mod remote;
 mod remove;
+mod restart;
 mod snapshot;
 
 #[cfg(test)]
@@ -22,4 +23,5 @@ pub use recovery::RecoveryError;
 pub(crate) use remote::remote;
 pub use remove::{RemoveError, may_be_removed, remove};
 pub(crate) use remove::{check_removal, leave};
+pub(crate) use restart::manifest_path;
 pub use snapshot::{SnapshotError, snapshot};

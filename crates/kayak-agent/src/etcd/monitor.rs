@@ -1,5 +1,6 @@
 //! Watches the node's etcd member: reports its status, and promotes it from learner to voter.
 
+use std::convert::Infallible;
 use std::error::Error;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -49,7 +50,7 @@ impl LocalMember {
     }
 
     /// Keeps `status_store` up to date, and promotes the member when it has learned.
-    pub(crate) async fn monitor(self, status_store: StatusStore) {
+    pub(super) async fn monitor(&self, status_store: &StatusStore) -> Infallible {
         let client = self.client();
         let mut last_report = LastReport::default();
         let mut learner_since = None;

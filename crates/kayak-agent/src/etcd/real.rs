@@ -310,7 +310,8 @@ fn nodes(root: &Path, count: u8) -> Vec<Node> {
         let options = Options { name: node.name.clone(), files, credentials, command };
         let mut node =
             Node { options, status_store: StatusStore::new(), tasks: JoinSet::new(), container: None };
-        node.tasks.spawn(node.member().monitor(node.status_store.clone()));
+        let (member, status_store) = (node.member(), node.status_store.clone());
+        node.tasks.spawn(async move { match member.monitor(&status_store).await {} });
         node
     };
     cluster.nodes.iter().map(node).collect()

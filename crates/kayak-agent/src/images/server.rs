@@ -1,4 +1,4 @@
-//! Serves a controller's images to nodes of the cluster, read-only.
+//! Serves a controller's images and programs to nodes of the cluster, read-only.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -28,7 +28,7 @@ use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls_pki_types::PrivateKeyDer;
 use rustls_pki_types::pem::PemObject as _;
 use tokio::fs::File;
-use tokio::io::AsyncReadExt as _;
+use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -37,6 +37,7 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::request::Wanted;
 use crate::cluster::{self, ApiError, ClusterError};
+use crate::programs;
 use crate::status::StatusStore;
 use crate::tls::{TlsError, certificates, roots};
 
@@ -158,6 +159,9 @@ async fn answer(request: &Request<Incoming>) -> Response<Body> {
         return empty(StatusCode::METHOD_NOT_ALLOWED);
     }
     let uri = request.uri();
+    if uri.path() == programs::URL_PATH {
+        return send_programs();
+    }
     let Some(wanted) = Wanted::parse(uri.path(), uri.query().unwrap_or_default()) else {
         return empty(StatusCode::NOT_FOUND);
     };
@@ -172,6 +176,16 @@ async fn answer(request: &Request<Incoming>) -> Response<Body> {
     let found = wanted.find(images, read).and_then(|blob| Some((path_of(&blob.digest)?, blob)));
     let Some((path, blob)) = found else { return empty(StatusCode::NOT_FOUND) };
     send(&path, &blob).await.unwrap_or_else(|| empty(StatusCode::NOT_FOUND))
+}
+
+fn send_programs() -> Response<Body> {
+    match programs::archive() {
+        Ok(archive) => Response::new(StreamBody::new(chunks(archive).boxed())),
+        Err(error) => {
+            tracing::warn!("failed to pack this node's programs: {error}");
+            empty(StatusCode::INTERNAL_SERVER_ERROR)
+        }
+    }
 }
 
 fn path_of(digest: &str) -> Option<PathBuf> {
@@ -192,7 +206,9 @@ async fn send(path: &Path, blob: &Descriptor) -> Option<Response<Body>> {
     Some(response)
 }
 
-fn chunks(file: File) -> impl futures::Stream<Item = io::Result<Frame<Bytes>>> + Send {
+fn chunks(
+    file: impl AsyncRead + Send + Unpin,
+) -> impl futures::Stream<Item = io::Result<Frame<Bytes>>> + Send {
     stream::try_unfold(file, |mut file| async move {
         let mut chunk = Vec::with_capacity(CHUNK);
         let read = file.read_buf(&mut chunk).await?;

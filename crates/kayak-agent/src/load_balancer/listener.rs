@@ -10,7 +10,8 @@ use rustix::net::sockopt::{set_ip_freebind, set_ipv6_freebind, set_socket_linger
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::limits::{Limits, Permit};
+use super::Clients;
+use super::handover::Connection;
 use super::pool::{Picked, Pool, TrafficPolicy};
 use super::relay;
 use crate::status::{FRONTEND, StatusStore};
@@ -20,44 +21,66 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const BACKLOG: u32 = 1024;
 const RETRY: Duration = Duration::from_millis(100);
 
-/// Listens on `address` while a backend is ready or may become ready. Otherwise the port is closed, so that clients are
-/// refused at once.
-pub(super) async fn run(
-    address: SocketAddr,
-    policy: TrafficPolicy,
-    pool: Pool,
-    limits: Limits,
-    status_store: StatusStore,
-) {
-    loop {
-        pool.wait(policy, true).await;
-        let listener = bind(address, &status_store).await;
-        tokio::select! {
-            never = accept(&listener, address, policy, &pool, &limits) => match never {},
-            () = pool.wait(policy, false) => {}
-        }
-    }
+pub(super) struct Listener {
+    pub(super) address: SocketAddr,
+    pub(super) policy: TrafficPolicy,
+    pub(super) pool: Pool,
+    pub(super) clients: Clients,
 }
 
-async fn accept(
-    listener: &TcpListener,
-    address: SocketAddr,
-    policy: TrafficPolicy,
-    pool: &Pool,
-    limits: &Limits,
-) -> Infallible {
-    loop {
-        match listener.accept().await {
-            Ok((client, from)) => match limits.admit(policy, address.ip(), from.ip()) {
-                Some(permit) => drop(tokio::spawn(serve(client, policy, pool.clone(), permit))),
-                None => reset(&client),
-            },
-            Err(error) => {
-                tracing::warn!("failed to accept on {address}: {error}");
-                // Probably out of file descriptors: the next call would fail at once.
-                sleep(RETRY).await;
+impl Listener {
+    /// Listens while a backend is ready or may become ready. Otherwise the port is closed, so that clients are refused at
+    /// once.
+    pub(super) async fn run(self, status_store: StatusStore) {
+        let handover = &self.clients.handover;
+        let (mut inherited, connections) = handover.take(self.address);
+        for connection in connections {
+            self.admit(connection);
+        }
+        loop {
+            let listener = if let Some(listener) = inherited.take() {
+                listener
+            } else {
+                self.pool.wait(self.policy, true).await;
+                bind(self.address, &status_store).await
+            };
+            let mut owner = handover.owner();
+            tokio::select! {
+                never = self.accept(&listener) => match never {},
+                () = self.pool.wait(self.policy, false) => {}
+                () = owner.asked() => return owner.give_listener(self.address, listener),
             }
         }
+    }
+
+    async fn accept(&self, listener: &TcpListener) -> Infallible {
+        loop {
+            match listener.accept().await {
+                Ok((client, from)) => self.admit(Connection::new(client, from.ip(), self.address)),
+                Err(error) => {
+                    tracing::warn!("failed to accept on {}: {error}", self.address);
+                    // Probably out of file descriptors: the next call would fail at once.
+                    sleep(RETRY).await;
+                }
+            }
+        }
+    }
+
+    fn admit(&self, mut connection: Connection) {
+        let Some(permit) = self.clients.limits.admit(self.policy, self.address.ip(), connection.from) else {
+            return reset(&connection.client);
+        };
+        let (policy, pool, mut owner) = (self.policy, self.pool.clone(), self.clients.handover.owner());
+        tokio::spawn(async move {
+            tokio::select! {
+                served = serve(&mut connection, policy, &pool) => if let Err(error) = served {
+                    // Clients and servers reset connections all the time.
+                    tracing::debug!("a connection ended: {error}");
+                },
+                () = owner.asked() => owner.give_connection(connection),
+            }
+            drop(permit);
+        });
     }
 }
 
@@ -100,19 +123,20 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-async fn serve(client: TcpStream, policy: TrafficPolicy, pool: Pool, _permit: Permit) {
-    let relayed = async {
-        relay::prepare(&client)?;
-        let Some((server, picked)) = connect_to_answering(&client, &pool, policy).await? else {
-            tracing::debug!("closed a client's connection: no backend became ready");
-            return Ok(());
-        };
-        relay::run(&client, &server, picked).await
-    };
-    if let Err(error) = relayed.await {
-        // Clients and servers reset connections all the time.
-        tracing::debug!("a connection ended: {error}");
+/// Serves a new connection, or one of the former agent. May be cancelled at any time: all state is in `connection`.
+async fn serve(connection: &mut Connection, policy: TrafficPolicy, pool: &Pool) -> io::Result<()> {
+    let Connection { client, server, unsent, .. } = connection;
+    if let Some((backend, server)) = server {
+        let picked =
+            pool.pick_again(backend).await.ok_or_else(|| io::Error::other("its backend has ended"))?;
+        return relay::run(client, server, picked, unsent).await;
     }
+    relay::prepare(client)?;
+    let connected = connect_to_answering(client, pool, policy, &mut unsent.request).await?;
+    let (stream, picked) = connected.ok_or_else(|| io::Error::other("no backend became ready"))?;
+    unsent.request = Vec::new();
+    let (_, server) = server.insert((picked.id.clone(), stream));
+    relay::run(client, server, picked, unsent).await
 }
 
 /// Connects to a ready backend, or to the next one if the first closes the connection without an answer: an API server that
@@ -121,12 +145,14 @@ async fn connect_to_answering(
     client: &TcpStream,
     pool: &Pool,
     policy: TrafficPolicy,
+    hello: &mut Vec<u8>,
 ) -> io::Result<Option<(TcpStream, Picked)>> {
-    let (mut hello, mut tried) = (Vec::with_capacity(relay::MAX_HELLO), Vec::new());
+    hello.reserve_exact(relay::MAX_HELLO.saturating_sub(hello.len()));
+    let mut tried = Vec::new();
     loop {
         let Some((server, picked)) = connect_to_ready(pool, policy).await else { return Ok(None) };
         relay::prepare(&server)?;
-        if relay::greet(client, &server, &picked, &mut hello).await || !tried.is_empty() {
+        if relay::greet(client, &server, &picked, hello).await || !tried.is_empty() {
             return Ok(Some((server, picked)));
         }
         // Still counted as a connection, so that the next choice is another backend.

@@ -22,6 +22,7 @@
 //!   after its start or after it was last ready. After that, the port is closed.
 
 mod discovery;
+mod handover;
 mod health;
 mod limits;
 mod listener;
@@ -43,13 +44,22 @@ use tokio::task::JoinSet;
 use crate::status::{FRONTEND, StatusStore};
 use crate::tls::{TlsClient, TlsError};
 use discovery::{Instance, Instances};
+pub(crate) use handover::Handover;
 use health::CheckPolicy;
 pub(crate) use limits::Limits;
+use listener::Listener;
 use pool::{Backend, Pool, TrafficPolicy};
 use prober::Prober;
 
 /// The frontends of other controllers' agents, with their nodes' names.
 pub(crate) type Peers = BTreeMap<SocketAddr, String>;
+
+/// What the connections of all frontends share.
+#[derive(Clone)]
+pub(crate) struct Clients {
+    pub(crate) limits: Limits,
+    pub(crate) handover: Handover,
+}
 
 /// Starts the listeners and the discovery of backends. Established connections outlive the `tasks`.
 ///
@@ -57,12 +67,12 @@ pub(crate) type Peers = BTreeMap<SocketAddr, String>;
 pub(crate) fn start(
     frontends: &[Frontend],
     controllers: &watch::Receiver<Peers>,
-    limits: &Limits,
+    clients: &Clients,
     status_store: &StatusStore,
     tasks: &mut JoinSet<()>,
 ) {
     status_store.no_frontends();
-    if let Err(error) = try_start(frontends, controllers, limits, status_store, tasks) {
+    if let Err(error) = try_start(frontends, controllers, clients, status_store, tasks) {
         let reason = chain(&error);
         status_store.trouble(FRONTEND, &format!("The load balancer cannot be set up: {reason}."));
     }
@@ -71,7 +81,7 @@ pub(crate) fn start(
 fn try_start(
     frontends: &[Frontend],
     controllers: &watch::Receiver<Peers>,
-    limits: &Limits,
+    clients: &Clients,
     status_store: &StatusStore,
     tasks: &mut JoinSet<()>,
 ) -> Result<(), TlsError> {
@@ -82,7 +92,7 @@ fn try_start(
         } else {
             watch::channel(peers(frontend)).1
         };
-        serve(frontend, Pool::new(), instances.subscribe(), peers, limits, status_store, tasks)?;
+        serve(frontend, Pool::new(), instances.subscribe(), peers, clients, status_store, tasks)?;
     }
     if !frontends.is_empty() {
         let components = frontends.iter().map(|frontend| frontend.component.clone()).collect();
@@ -97,7 +107,7 @@ fn serve(
     pool: Pool,
     instances: watch::Receiver<Instances>,
     peers: watch::Receiver<Peers>,
-    limits: &Limits,
+    clients: &Clients,
     status_store: &StatusStore,
     tasks: &mut JoinSet<()>,
 ) -> Result<(), TlsError> {
@@ -105,7 +115,8 @@ fn serve(
     let local = frontend.own.iter().map(|address| (TrafficPolicy::Local, address));
     let cluster = frontend.shared.iter().map(|address| (TrafficPolicy::Cluster, address));
     for (policy, address) in local.chain(cluster) {
-        tasks.spawn(listener::run(*address, policy, pool.clone(), limits.clone(), status_store.clone()));
+        let listener = Listener { address: *address, policy, pool: pool.clone(), clients: clients.clone() };
+        tasks.spawn(listener.run(status_store.clone()));
     }
     let backends = Backends {
         component: frontend.component.clone(),

@@ -16,7 +16,7 @@ pub(super) const RESTART_WINDOW: Duration = Duration::from_secs(30);
 /// The same for clients of [`TrafficPolicy::Local`] while another controller is ready, to which they go when refused.
 /// Long enough for an instance that is about to be ready.
 const LOCAL_WINDOW: Duration = Duration::from_secs(1);
-/// How long clients are held for another controller that was not checked yet.
+/// How long clients are held for a backend that was not checked yet.
 const FIRST_CHECK: Duration = Duration::from_secs(2);
 
 /// The backends that the clients of a frontend get. The names are those of a Service's `internalTrafficPolicy`.
@@ -49,7 +49,10 @@ pub(super) struct Backend {
 impl Backend {
     /// An instance on this node whose container was created `age` ago.
     pub(super) fn local(uid: &str, pod: &str, address: SocketAddr, age: Duration) -> Self {
-        Self { pod: pod.into(), ..Self::new(uid, address, RESTART_WINDOW.saturating_sub(age)) }
+        Self {
+            pod: pod.into(),
+            ..Self::new(uid, address, RESTART_WINDOW.saturating_sub(age).max(FIRST_CHECK))
+        }
     }
 
     pub(super) fn remote(node: &str, address: SocketAddr) -> Self {
@@ -75,6 +78,16 @@ impl Backend {
 
     fn is_local(&self) -> bool {
         self.node.is_none()
+    }
+
+    fn pick(&self) -> Picked {
+        self.connections.fetch_add(1, Ordering::Relaxed);
+        Picked {
+            id: self.id.clone(),
+            address: self.address,
+            close: self.close.subscribe(),
+            connections: Arc::clone(&self.connections),
+        }
     }
 
     pub(super) fn status(&self) -> InstanceStatus {
@@ -280,13 +293,15 @@ impl Pool {
         // takes the first, which is on this node if possible.
         let backend = ready
             .min_by_key(|backend| (is_fallback(&backend.pod), backend.connections.load(Ordering::Relaxed)))?;
-        backend.connections.fetch_add(1, Ordering::Relaxed);
-        Some(Picked {
-            id: backend.id.clone(),
-            address: backend.address,
-            close: backend.close.subscribe(),
-            connections: Arc::clone(&backend.connections),
-        })
+        Some(backend.pick())
+    }
+
+    /// Returns the backend of a connection that the former agent established; `None` if it has ended.
+    pub(super) async fn pick_again(&self, id: &str) -> Option<Picked> {
+        let find = |state: &State| state.backends.iter().position(|backend| backend.id == id);
+        let mut changes = self.subscribe();
+        let state = changes.wait_for(|state| state.is_listed || find(state).is_some()).await.ok()?;
+        find(&state).map(|at| state.backends[at].pick())
     }
 }
 

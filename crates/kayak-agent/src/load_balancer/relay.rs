@@ -8,6 +8,7 @@ use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use rustix::net::{Shutdown, shutdown, sockopt};
+use serde::{Deserialize, Serialize};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -45,7 +46,7 @@ pub(super) async fn greet(
 ) -> bool {
     let (mut close, mut sent, mut first) = (picked.close.clone(), 0, [0]);
     loop {
-        if write_all(server, &hello[sent..]).await.is_err() {
+        if flush(server, &mut hello[sent..].to_vec()).await.is_err() {
             return false;
         }
         sent = hello.len();
@@ -72,9 +73,22 @@ async fn read(from: &TcpStream, to: &mut Vec<u8>) -> io::Result<usize> {
     }
 }
 
+/// Bytes that were read from one side, and that the other has not taken yet. They are kept outside the futures, so that a
+/// relay can be cancelled at any time and continued by the next agent.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Unsent {
+    pub(super) request: Vec<u8>,
+    response: Vec<u8>,
+}
+
 /// Relays until both sides have ended, one fails, or the backend's connections are closed.
-pub(super) async fn run(client: &TcpStream, server: &TcpStream, picked: Picked) -> io::Result<()> {
-    let both = both(client, server);
+pub(super) async fn run(
+    client: &TcpStream,
+    server: &TcpStream,
+    picked: Picked,
+    unsent: &mut Unsent,
+) -> io::Result<()> {
+    let both = both(client, server, unsent);
     tokio::pin!(both);
     let mut close = picked.close.clone();
     tokio::select! {
@@ -87,8 +101,9 @@ pub(super) async fn run(client: &TcpStream, server: &TcpStream, picked: Picked) 
     }
 }
 
-async fn both(client: &TcpStream, server: &TcpStream) -> io::Result<()> {
-    let (request, response) = (copy(client, server), copy(server, client));
+async fn both(client: &TcpStream, server: &TcpStream, unsent: &mut Unsent) -> io::Result<()> {
+    let (request, response) =
+        (copy(client, server, &mut unsent.request), copy(server, client, &mut unsent.response));
     tokio::pin!(request, response);
     tokio::select! {
         // A client that has sent its whole request waits for the response, however long that takes.
@@ -106,13 +121,14 @@ async fn both(client: &TcpStream, server: &TcpStream) -> io::Result<()> {
 }
 
 /// Copies until `from` has ended, then shuts down `to` for writing.
-async fn copy(from: &TcpStream, to: &TcpStream) -> io::Result<()> {
+async fn copy(from: &TcpStream, to: &TcpStream, unsent: &mut Vec<u8>) -> io::Result<()> {
     loop {
+        flush(to, unsent).await?;
         from.readable().await?;
         match copy_once(from, to) {
             // Lets other connections have a turn.
             Ok(Copied::All) => tokio::task::consume_budget().await,
-            Ok(Copied::AllBut(rest)) => write_all(to, &rest).await?,
+            Ok(Copied::AllBut(rest)) => *unsent = rest,
             Ok(Copied::End) => return Ok(shutdown(to, Shutdown::Write)?),
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
             Err(error) => return Err(error),
@@ -145,11 +161,12 @@ fn copy_once(from: &TcpStream, to: &TcpStream) -> io::Result<Copied> {
     })
 }
 
-async fn write_all(to: &TcpStream, mut bytes: &[u8]) -> io::Result<()> {
+/// Sends `bytes`, and removes those that were sent.
+async fn flush(to: &TcpStream, bytes: &mut Vec<u8>) -> io::Result<()> {
     while !bytes.is_empty() {
         to.ready(Interest::WRITABLE).await?;
         match to.try_write(bytes) {
-            Ok(count) => bytes = &bytes[count..],
+            Ok(count) => *bytes = bytes[count..].to_vec(),
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
             Err(error) => return Err(error),
         }

@@ -50,6 +50,7 @@ fn controller() -> NodeConfig {
             label: ControllerLabel::default(),
             signer: None,
             images: None,
+            reserve: None,
         }),
         ..node_config()
     }

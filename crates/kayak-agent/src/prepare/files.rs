@@ -111,7 +111,7 @@ fn machine_id() -> io::Result<String> {
     Ok(id)
 }
 
-/// Puts the running binary where control-plane pods mount it. An upgrade replaces it before the node restarts.
+/// Puts the running binary where control-plane pods mount it. An upgrade replaces it before the agent.
 fn install_binary() -> io::Result<()> {
     let path = Path::new(BINARY_DIR).join("kayak");
     if fs::exists(&path)? {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fs_err as fs;
@@ -12,8 +12,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kayak_core::join::control::INPUTS;
 use kayak_core::names::{CHANGING_ETCD, CONTROLLERS_CONFIG_MAP, ETCD, KUBE_APISERVER, LEADER_ELECTED};
 use kayak_core::node::{Candidate, NodeConfig, Status};
-use kayak_core::paths::MANIFEST_DIR;
-use kayak_core::ports::API_PORT;
+use kayak_core::ports::{API_PORT, ETCD_CLIENT_PORT};
 use kayak_cri::CONTAINER_NAME;
 use kayak_cri::v1::Container;
 use kube::Client;
@@ -25,7 +24,7 @@ use super::credentials::{Credentials, CredentialsError};
 use crate::agent::{self, AgentError};
 use crate::checkpoint::LEAVING;
 use crate::cluster::{self, ApiError, ClusterError};
-use crate::etcd::{self, MemberFiles, RemoveError};
+use crate::etcd::{self, MemberFiles, RemoveError, manifest_path};
 use crate::raw::Raw;
 use crate::status::StatusStore;
 use crate::{files, runtime};
@@ -141,7 +140,9 @@ impl<'a> RoleChange<'a> {
             return Ok(());
         };
         let written = fs::metadata(manifest_path())?.modified()?;
-        let client = etcd::LocalMember::new(self.node, &controller.etcd).client();
+        // On the loopback another member answers during the restart.
+        let credentials = etcd::LocalMember::new(self.node, &controller.etcd).credentials;
+        let client = etcd::Client::new((config.address, ETCD_CLIENT_PORT).into(), self.node, &credentials);
         let updated = async {
             while !(runs_since(written).await && client.members().await.is_ok()) {
                 tokio::time::sleep(POLL).await;
@@ -280,10 +281,6 @@ async fn runs_since(written: SystemTime) -> bool {
 
 fn runs_here(status: &Status, component: &str) -> bool {
     status.frontends.get(component).into_iter().flatten().any(|instance| instance.node.is_none())
-}
-
-fn manifest_path() -> PathBuf {
-    Path::new(MANIFEST_DIR).join(format!("{ETCD}.yaml"))
 }
 
 #[cfg(test)]

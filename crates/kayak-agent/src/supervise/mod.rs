@@ -114,6 +114,10 @@ impl Supervisor {
             self.units[at].stop().await;
             self.status_store.no_unit(&self.units.remove(at).name);
         }
+        // Otherwise the node would look ready between one unit and the next.
+        for unit in units.iter().filter(|unit| self.units.iter().all(|known| known.name != unit.name)) {
+            self.status_store.unit_not_ready(&unit.name, "it has not started yet");
+        }
         for unit in units {
             match self.units.iter().find(|known| known.name == unit.name) {
                 Some(known) => self.update(known, unit),

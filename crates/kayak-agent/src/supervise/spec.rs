@@ -1,7 +1,7 @@
 //! What a unit was started with, and whether it must restart to run with something else.
 
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use kayak_core::node::Unit;
 use serde::{Deserialize, Serialize};
@@ -18,11 +18,16 @@ const SETTLED_AT_LATEST: Duration = Duration::from_secs(5);
 pub(super) struct Spec {
     pub(super) unit: Unit,
     files: Digests,
+    /// When the program was written.
+    #[serde(default)]
+    program: Option<SystemTime>,
 }
 
 impl Spec {
     pub(super) fn of(unit: &Unit) -> io::Result<Self> {
-        Ok(Self { unit: unit.clone(), files: content::digests(&unit.files)? })
+        // Starting a missing program fails with a better message.
+        let program = unit.command.first().and_then(|path| std::fs::metadata(path).ok()?.modified().ok());
+        Ok(Self { unit: unit.clone(), files: content::digests(&unit.files)?, program })
     }
 
     /// Returns why a unit with this spec must restart to run with the `new` one. A removed file is no reason: the unit has
@@ -30,6 +35,9 @@ impl Spec {
     pub(super) fn restart_reason(&self, new: &Self) -> Option<String> {
         if self.unit != new.unit {
             return Some("its configuration changed".into());
+        }
+        if self.program.zip(new.program).is_some_and(|(old, new)| old != new) {
+            return Some("its program was replaced".into());
         }
         let is_changed = |(file, digest): &(&String, &Option<String>)| {
             digest.is_some() && self.files.get(*file) != Some(*digest)
@@ -110,7 +118,7 @@ pub(super) mod tests {
     pub(in super::super) fn shell(script: &str) -> Spec {
         let command = ["/bin/sh", "-c", &format!("exec {script}")].map(str::to_owned).into();
         let unit = Unit { name: "unit".into(), command, env: [].into(), health: None, files: vec![] };
-        Spec { unit, files: [].into() }
+        Spec::of(&unit).unwrap()
     }
 
     #[test]
@@ -126,6 +134,8 @@ pub(super) mod tests {
         assert_eq!(reason(&[("a", Some("1"))], &[]), None);
         let changed = reason(&[("a", Some("1")), ("b", None)], &[("a", Some("2")), ("b", Some("1"))]);
         assert_eq!(changed.unwrap(), "`a`, `b` changed");
+        let older = Spec { program: Some(SystemTime::UNIX_EPOCH), ..shell("true") };
+        assert_eq!(older.restart_reason(&shell("true")).unwrap(), "its program was replaced");
         assert_eq!(shell("true").restart_reason(&shell("false")).unwrap(), "its configuration changed");
     }
 }

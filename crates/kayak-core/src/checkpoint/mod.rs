@@ -5,6 +5,7 @@
 
 pub mod generation;
 pub mod pod;
+pub mod reserve;
 pub mod state;
 pub mod user_pods;
 

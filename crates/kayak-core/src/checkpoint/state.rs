@@ -159,11 +159,17 @@ impl Since {
 pub struct Memory {
     missed: Since,
     steady: Since,
+    lacked_dependency: bool,
 }
 
 impl Memory {
     /// `now` is the time of a monotonic clock.
     pub fn see(&mut self, seen: &Seen, now: Duration) -> Lasting {
+        // An API server needs a moment to notice that etcd is back.
+        let lacked_dependency = std::mem::replace(&mut self.lacked_dependency, !seen.can_start);
+        if lacked_dependency && seen.can_start && seen.own == Own::Starting {
+            self.reset();
+        }
         let own = (seen.own != Own::Unknown).then_some(matches!(seen.own, Own::Serving { .. }));
         let is_missed = if own == Some(true) || seen.checkpoint_serves || seen.remote == Remote::Serves {
             Some(false)

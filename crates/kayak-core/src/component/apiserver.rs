@@ -25,10 +25,8 @@ const SHUTDOWN_DELAY: &str = "1s";
 /// a controller's (CVE-2020-8554).
 const ADMISSION_PLUGINS: [&str; 3] = ["NodeRestriction", "DenyServiceExternalIPs", "EventRateLimit"];
 
-/// The temporary API server stops at once, since its successor is ready. Without the second flag it would wait for
-/// watches to end until it is killed.
-pub(super) const TEMPORARY_FLAGS: [(&str, &str); 2] =
-    [("shutdown-delay-duration", "0s"), ("shutdown-watch-termination-grace-period", "1s")];
+/// The temporary API server stops at once, since its successor is ready.
+pub(super) const TEMPORARY_FLAGS: [(&str, &str); 1] = [("shutdown-delay-duration", "0s")];
 
 pub(super) fn component(cluster: &Cluster, keys: &KeyStore) -> Result<Component, MissingKey> {
     let dir = secret_dir(KUBE_APISERVER);
@@ -49,6 +47,8 @@ pub(super) fn component(cluster: &Cluster, keys: &KeyStore) -> Result<Component,
             ("allow-privileged", "true"),
             ("profiling", "false"),
             ("shutdown-delay-duration", SHUTDOWN_DELAY),
+            // Watches continue at the successor. By default each rollout waits a minute for them, then cuts them off.
+            ("shutdown-watch-termination-grace-period", "1s"),
             ("service-cluster-ip-range", &services),
             // Serving
             ("tls-cert-file", &file("tls.crt")),

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use strum::{EnumString, IntoStaticStr};
 
 use super::flags::{STRONG_CIPHERS, flags};
 use super::spec::{Component, Entry, HostDir, HostFile, Probe, Probes, Workload};
 use crate::cluster::{Cluster, Node};
 use crate::names::ETCD;
+use crate::object::Object;
 use crate::paths::{ETCD_DATA_DIR, ETCD_MEMBERS_DIR, secret_dir};
 use crate::pki::{Authority, KeyStore, MissingKey, etcd_member_id};
 use crate::ports::{ETCD_CLIENT_PORT, ETCD_HEALTH_PORT, ETCD_PEER_PORT};
@@ -49,6 +51,21 @@ pub fn members_file(cluster: &Cluster) -> String {
     serde_json::to_string_pretty(&members).unwrap_or_default()
 }
 
+/// Whether the API shows a member's pod as in its manifest.
+pub fn is_mirror_of(pod: &Value, manifest: &[u8]) -> bool {
+    // What the API server does not complete or rewrite.
+    const COMPARED: [&str; 5] = [
+        "/metadata/annotations/kayak~1inputs",
+        "/metadata/annotations/kayak~1spec",
+        "/spec/containers/0/image",
+        "/spec/containers/0/command",
+        "/spec/containers/0/args",
+    ];
+    let is_same =
+        |manifest: &Object| COMPARED.iter().all(|part| manifest.value().pointer(part) == pod.pointer(part));
+    Object::parse_all(&String::from_utf8_lossy(manifest)).is_ok_and(|objects| objects.iter().any(is_same))
+}
+
 pub fn component(cluster: &Cluster, node: &Node, keys: &KeyStore) -> Result<Component, MissingKey> {
     let dir = secret_dir(ETCD);
     let file = |name: &str| format!("{dir}/{name}");
@@ -61,6 +78,8 @@ pub fn component(cluster: &Cluster, node: &Node, keys: &KeyStore) -> Result<Comp
                 "listen-client-urls",
                 &format!("https://127.0.0.1:{ETCD_CLIENT_PORT},https://{}", node.at(ETCD_CLIENT_PORT)),
             ),
+            // The agent listens in the member's place while that restarts.
+            ("socket-reuse-port", "true"),
             ("advertise-client-urls", &format!("https://{}:{ETCD_CLIENT_PORT}", node.name)),
             ("listen-peer-urls", &format!("https://{}", node.at(ETCD_PEER_PORT))),
             // Health for the kubelet, which has no client certificate, and metrics.

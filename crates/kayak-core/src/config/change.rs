@@ -12,7 +12,7 @@ pub enum Effect {
     Rollout,
     /// The nodes restart, one after another.
     Restart,
-    /// The node restarts with another address. Refused if there are other nodes, which would lose it.
+    /// The node restarts with another address. Refused if other nodes run or may have joined: they would lose it.
     Move,
     /// `up` creates another cluster, and this one stays as it is.
     NewCluster,
@@ -21,13 +21,14 @@ pub enum Effect {
 }
 
 const ADDRESSES: &str = "pods and Services have addresses of this range";
-const NOT_ALONE: &str =
-    "other nodes would not find this one at its new address; only a single node with `join: false` can move";
+const JOINED: &str =
+    "machines that joined would not find this one; only a cluster with `join: false` can move";
+const RUNNING: &str = "several nodes can only move together; run `kayak stop` first, which keeps all data";
 
 /// Every setting. A group stands for all settings in it; [`settings`](super::settings) lists groups of one type once.
 pub const EFFECTS: &[(&str, Effect)] = &[
     ("name", Effect::NewCluster),
-    ("kubernetes", Effect::Restart),
+    ("kubernetes", Effect::Rollout),
     ("profile", Effect::Rollout),
     ("controllers", Effect::Rollout),
     ("workers", Effect::Rollout),
@@ -84,15 +85,16 @@ pub struct RefusedChange {
 
 impl Config {
     /// Returns the first change from a running cluster's configuration to this one that is refused.
-    pub fn refused_change(&self, running: &Self) -> Option<RefusedChange> {
-        let is_alone = running.controllers + running.workers == 1 && !running.join;
+    pub fn refused_change(&self, running: &Self, is_stopped: bool) -> Option<RefusedChange> {
+        let is_alone = running.controllers + running.workers == 1;
         // Configurations always serialize.
         let [new, old] = [self, running].map(|config| serde_json::to_value(config).unwrap_or_default());
         EFFECTS.iter().find_map(|&(setting, effect)| {
             let reason = match effect {
                 // The files of a CA may move: `up` compares the CAs.
                 Effect::Refused(reason) if !setting.starts_with("pki.") => reason,
-                Effect::Move if !is_alone => NOT_ALONE,
+                Effect::Move if running.join => JOINED,
+                Effect::Move if !is_alone && !is_stopped => RUNNING,
                 Effect::Rollout
                 | Effect::Restart
                 | Effect::Move
@@ -121,7 +123,7 @@ pub(super) fn table() -> String {
             Effect::Rollout => continue,
             Effect::Restart => "restarts the nodes concerned, one after another".to_owned(),
             Effect::Move => {
-                "restarts the node with another address; is refused if there are others".to_owned()
+                "restarts the node with another address; several nodes need `kayak stop` first; is refused with `join: true`".to_owned()
             }
             Effect::NewCluster => "creates another cluster beside this one".to_owned(),
             Effect::Refused(reason) => format!("is refused: {reason}"),
@@ -155,7 +157,7 @@ mod tests {
     fn only_a_single_node_moves() {
         let refused = |old: &str, new: &str| {
             let [old, new] = [old, new].map(|text| Config::parse(text).unwrap());
-            new.refused_change(&old).map(|refused| refused.setting)
+            new.refused_change(&old, false).map(|refused| refused.setting)
         };
         assert_eq!(refused("", "profile: home"), None);
         assert_eq!(refused("", "network: { pods: 10.9.0.0/16 }"), Some("network.pods"));

@@ -32,6 +32,15 @@ pub(super) fn config_files(cluster: &Cluster, node: &Node) -> [(&'static str, St
     [(CONTAINERD_CONFIG, containerd_config(cluster)), (KUBELET_CONFIG, kubelet_config(cluster, node))]
 }
 
+/// The kubelet's limit of pods: that of its flag, of its file, or its default.
+pub(super) fn max_pods(cluster: &Cluster) -> usize {
+    let kubelet = &cluster.config.kubelet;
+    let flag =
+        kubelet.extra_args.get("max-pods").and_then(|flag| flag.values().last().map(ToString::to_string));
+    let configured = flag.or_else(|| kubelet.config.get("maxPods").map(ToString::to_string));
+    configured.and_then(|limit| limit.parse().ok()).unwrap_or(110)
+}
+
 /// The variables of all units: the garbage collector's setting, and the proxy to registries.
 fn environment(cluster: &Cluster) -> BTreeMap<String, String> {
     let mut env = registry::proxy(cluster);

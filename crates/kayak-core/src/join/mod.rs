@@ -244,7 +244,11 @@ mod tests {
         let differ: Vec<_> = old.keys().filter(|path| old[*path] != new[*path]).collect();
         assert_eq!(
             differ,
-            ["/etc/kubernetes/kayak/controller/etcd.yaml", "/etc/kubernetes/kubelet/config.yaml"]
+            [
+                "/etc/kubernetes/kayak/controller/etcd.yaml",
+                "/etc/kubernetes/kayak/controller/node.json",
+                "/etc/kubernetes/kubelet/config.yaml"
+            ]
         );
         assert_eq!(changed.update(&there).config.nodes, there.config.nodes);
     }

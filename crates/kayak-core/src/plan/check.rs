@@ -35,6 +35,8 @@ pub enum Check {
     /// The kubelet has registered the node with its capacity.
     Registered(String),
     NodeReady(String),
+    /// The Node object shows the desired programs.
+    NodeUpdated(String),
 }
 
 impl Check {
@@ -49,6 +51,7 @@ impl Check {
             | Self::TemporaryGone(node)
             | Self::CheckpointsIdle(node)
             | Self::Registered(node)
+            | Self::NodeUpdated(node)
             | Self::NodeReady(node) => Some(node),
             Self::ApiServes | Self::RolledOut(_) | Self::Answers(_) | Self::Absent(_) => None,
         }
@@ -72,6 +75,7 @@ impl fmt::Display for Check {
             Self::CheckpointsIdle(node) => write!(f, "no checkpoint is needed on `{node}`"),
             Self::Absent(id) => write!(f, "{id} is gone"),
             Self::Registered(node) => write!(f, "node `{node}` is registered"),
+            Self::NodeUpdated(node) => write!(f, "node `{node}` runs its new programs"),
             Self::NodeReady(node) => write!(f, "node `{node}` is Ready"),
         }
     }

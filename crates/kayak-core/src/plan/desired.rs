@@ -26,6 +26,9 @@ pub struct Named {
     pub remove: BTreeSet<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recover: Option<Recover>,
+    /// Whether running nodes keep their programs: commands such as `resume` do not upgrade a cluster.
+    #[serde(skip)]
+    pub keep_programs: bool,
 }
 
 /// Rebuilds the control plane, always with a temporary one, even where the old one seems to run. The temporary
@@ -63,6 +66,10 @@ fn candidates(there: &[String]) -> String {
 }
 
 impl Named {
+    pub fn keeping_programs() -> Self {
+        Self { keep_programs: true, ..Self::default() }
+    }
+
     /// Returns the first invalid name. Only desired objects and edited files can be reverted, and only stale objects
     /// removed. Without an API nothing is removed, so no name to remove is invalid.
     pub fn misnamed(&self, desired: &[ObjectId], seen: &Observed) -> Option<Misnamed> {

@@ -192,6 +192,8 @@ pub fn lint(plan: &Plan, seen: &Observed) -> Vec<Violation> {
                 | Step::Drain(_)
                 | Step::Uncordon(_)
                 | Step::InstallKayak(_)
+                | Step::UpdateNode(_)
+                | Step::UpdateJoined { .. }
                 | Step::Bootstrap(_)
                 | Step::Order { .. }
                 | Step::GiveEtcdData { .. }

@@ -19,7 +19,7 @@ pub use desired::{Desired, EtcdData, Misnamed, Named, Recover};
 pub use label::{Relabelling, relabelling};
 pub use lint::{Violation, lint};
 pub use observed::{
-    ApiSeen, AssetsSeen, ContainerState, Edit, Fact, NodeSeen, ObjectSeen, Observed, node_id,
+    ApiSeen, AssetsSeen, ContainerState, Edit, Fact, NodeSeen, ObjectSeen, Observed, Update, node_id,
 };
 pub use phase::{Phase, PhaseId, Plan, Skipped, Step};
 pub use planner::{is_control_plane, plan, temporary_mirrors};

@@ -45,11 +45,22 @@ pub struct AssetsSeen {
     pub edited: Vec<String>,
 }
 
+/// The programs of a node that differ from the desired ones. They are replaced while the node runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Update {
+    Agent,
+    /// containerd or the kubelet too. Kubernetes recommends draining the node first.
+    All,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeSeen {
     pub container: ContainerState,
     /// Settings of the container that differ from the desired ones. Changing them takes a restart of the node.
     pub outdated: Vec<String>,
+    #[serde(default)]
+    pub update: Option<Update>,
     /// Paths of missing or outdated files.
     pub stale_files: Vec<String>,
     /// Images of the configuration that a running node lacks. Others get them when they start.
@@ -98,6 +109,9 @@ pub struct ApiSeen {
     /// Nodes that kayak cordoned for a restart.
     #[serde(default)]
     pub cordoned: BTreeSet<String>,
+    /// The nodes of joined machines that can be updated now, controllers first.
+    #[serde(default)]
+    pub joined: Vec<(String, Option<Update>)>,
     /// The Kubernetes version of the running API servers, and of those to apply.
     #[serde(default)]
     pub versions: Option<[String; 2]>,
@@ -185,6 +199,21 @@ impl Observed {
             (one, other) => one == other,
         };
         api && Self { api: other.api.clone(), ..self.clone() } == *other
+    }
+
+    /// Counts the programs of all running nodes as up to date.
+    pub fn accept_programs(&mut self) {
+        let running = self.nodes.values_mut().filter(|node| node.container == ContainerState::Running);
+        running.for_each(|node| node.update = None);
+        if let Fact::Known(api) = &mut self.api {
+            api.joined.clear();
+        }
+    }
+
+    /// Whether no node of this machine runs with the cluster's former addresses.
+    pub fn has_left_former_addresses(&self) -> bool {
+        let has_left = |(name, node): (&String, &NodeSeen)| self.is_down(name) || node.outdated.is_empty();
+        self.nodes.iter().all(has_left) && self.stale_nodes.len() == self.stale_nodes_down.len()
     }
 
     pub(super) fn is_down(&self, node: &str) -> bool {

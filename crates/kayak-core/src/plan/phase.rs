@@ -104,8 +104,15 @@ pub enum Step {
         node: String,
         paths: Vec<String>,
     },
-    /// Let pods of a running node start with this kayak. The node's own is replaced when the node restarts.
+    /// Let pods of a running node start with this kayak. The node's own is replaced after the control plane.
     InstallKayak(String),
+    /// Replace the agent of a running node, and its other programs if they differ.
+    UpdateNode(String),
+    /// Ask the agent of a joined machine to install the programs of a controller.
+    UpdateJoined {
+        node: String,
+        from: String,
+    },
     StopNode(String),
     StartNode(String),
     /// Give the temporary control plane's manifests to the kubelet of this node.
@@ -146,6 +153,8 @@ impl Step {
             | Self::Bootstrap(node)
             | Self::WriteFiles { node, .. }
             | Self::InstallKayak(node)
+            | Self::UpdateNode(node)
+            | Self::UpdateJoined { node, .. }
             | Self::StopNode(node)
             | Self::StartNode(node)
             | Self::Drain(node)
@@ -193,6 +202,8 @@ impl fmt::Display for Step {
             Self::GiveEtcdData { node, file } => write!(f, "copy etcd's data from `{file}` to `{node}`"),
             Self::WriteFiles { node, paths } => write!(f, "write {} on `{node}`", list(paths, "files")),
             Self::InstallKayak(node) => write!(f, "install this kayak for the pods of `{node}`"),
+            Self::UpdateNode(node) => write!(f, "replace the programs of `{node}`"),
+            Self::UpdateJoined { node, from } => write!(f, "let `{node}` install the programs of `{from}`"),
             Self::StopNode(node) => write!(f, "stop node `{node}`"),
             Self::StartNode(node) => write!(f, "start node `{node}`"),
             Self::PlaceTemporary(node) => write!(f, "place the temporary control plane on `{node}`"),

@@ -6,7 +6,7 @@ use super::check::Check;
 use super::desired::Desired;
 use super::observed::{ContainerState, Fact, NodeSeen, ObjectSeen, Observed, node_id};
 use super::phase::{Phase, PhaseId, Plan, Step};
-use super::restart::{self, restarts_alone};
+use super::restart::{self, restarts_alone, restarts_first};
 use super::rollout::{Rollout, Turn};
 use super::skipped::{self, can_hold};
 use super::{label, recover, remove, waits};
@@ -32,12 +32,15 @@ pub fn plan(desired: &Desired<'_>, seen: &Observed) -> Plan {
         parts.into_iter().partition(|id| id.name == INVITATION_CONFIG_MAP);
     let starting = starting(desired, seen, &core);
     let (join, remove) = (join(&starting, seen), remove::phase(desired, seen));
-    let (rollouts, restarts) = (rollout.phases(&workloads, &starting), restart::phases(rollout));
+    let (rollouts, mut restarts) = (rollout.phases(&workloads, &starting), restart::phases(rollout));
     let mut nodes = recover::nodes(desired, seen).unwrap_or_else(|| nodes(rollout, &core));
     let mut temporary_plane = temporary_plane(desired, &core, temporary);
     let before_inject = if temporary { &mut temporary_plane } else { &mut nodes };
     before_inject.gate.extend(unregistered(desired, seen, &core));
     let mut phases = vec![assets(seen), images(seen), nodes, temporary_plane, inject];
+    if rollout.is_downgrade() {
+        phases.extend(restarts.drain(..).map(|phase| Phase { id: PhaseId::Rollout, ..phase }));
+    }
     phases.extend(rollouts);
     phases.extend([
         join,
@@ -130,7 +133,7 @@ fn images(seen: &Observed) -> Phase {
 fn nodes(rollout: Rollout<'_>, core: &[&Node]) -> Phase {
     let Rollout { desired: &Desired { cluster, .. }, seen, temporary } = rollout;
     let mut steps = Vec::new();
-    let starts = |node: &Node| seen.is_down(&node.name) || restarts_alone(cluster, node, seen);
+    let starts = |node: &Node| seen.is_down(&node.name) || restarts_first(cluster, node, seen);
     let runs = seen.nodes.values().any(|n| n.container == ContainerState::Running);
     // Reloading the machine's firewall removes the cluster's rules.
     if cluster.nodes.iter().any(starts) || (runs && !seen.guarded) {
@@ -142,7 +145,7 @@ fn nodes(rollout: Rollout<'_>, core: &[&Node]) -> Phase {
     }
     let is_new = !cluster.controllers().any(|node| is_member(node, seen));
     for node in core {
-        if restarts_alone(cluster, node, seen) {
+        if restarts_first(cluster, node, seen) {
             steps.push(Step::StopNode(node.name.clone()));
         }
         // A stopped container may be the rest of an interrupted run.
@@ -210,7 +213,7 @@ fn unregistered(desired: &Desired<'_>, seen: &Observed, core: &[&Node]) -> Vec<C
     let Fact::Known(api) = &seen.api else { return Vec::new() };
     let runs_on = |node: &Node| {
         !(seen.is_down(&node.name)
-            || restarts_alone(desired.cluster, node, seen)
+            || restarts_first(desired.cluster, node, seen)
             || recover::resets(desired, node))
     };
     let is_missing = |node: &Node| api.objects.get(&node_id(&node.name)) == Some(&ObjectSeen::Missing);

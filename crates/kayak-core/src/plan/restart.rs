@@ -1,7 +1,7 @@
-//! Nodes that restart, or whose containerd or kubelet restarts, for new settings.
+//! Nodes that restart, or whose containerd or kubelet restarts, for new settings or programs.
 
 use super::check::Check;
-use super::observed::{ContainerState, Fact, Observed};
+use super::observed::{ContainerState, Fact, Observed, Update};
 use super::phase::{Phase, PhaseId, Step};
 use super::planner::{api_server_on, is_control_plane};
 use super::recover;
@@ -11,8 +11,27 @@ use crate::cluster::{Cluster, Node, Role};
 
 /// Whether a running node has to restart for new settings.
 pub(super) fn restarts(node: &Node, seen: &Observed) -> bool {
-    let seen = seen.nodes.get(&node.name);
-    seen.is_some_and(|n| n.container == ContainerState::Running && !n.outdated.is_empty())
+    let running = seen.nodes.get(&node.name).filter(|it| it.container == ContainerState::Running);
+    running.is_some_and(|it| !it.outdated.is_empty()) || has_broken_programs(node, seen)
+}
+
+/// Whether a node runs other programs than the desired ones, and they do not work, as after a bad upgrade. They can neither
+/// replace themselves nor drain the node.
+fn has_broken_programs(node: &Node, seen: &Observed) -> bool {
+    let differs = seen.nodes.get(&node.name).is_some_and(|it| it.update.is_some());
+    differs && !seen.is_down(&node.name) && !seen.holding.contains(&Check::UnitsReady(node.name.clone()))
+}
+
+/// Whether a controller restarts before anything else changes.
+pub(super) fn restarts_first(cluster: &Cluster, node: &Node, seen: &Observed) -> bool {
+    let is_member = seen.nodes.get(&node.name).is_some_and(|it| it.member);
+    restarts_alone(cluster, node, seen) || (is_member && has_broken_programs(node, seen))
+}
+
+/// Returns which programs of a node are replaced while it runs. A node that starts gets all of them anyway.
+pub(super) fn update(node: &Node, seen: &Observed) -> Option<Update> {
+    let running = seen.nodes.get(&node.name).filter(|it| it.container == ContainerState::Running)?;
+    running.update.filter(|_| !restarts(node, seen))
 }
 
 /// Whether the cluster's only controller restarts without checkpoints of the control plane. It does so first, with a
@@ -35,10 +54,13 @@ pub(super) fn phases(rollout: Rollout<'_>) -> Vec<Phase> {
         .map(|node| Phase {
             id: PhaseId::Restart,
             steps: steps(rollout, node),
-            gate: gate(cluster, node, restarts(node, seen)),
+            gate: gate(cluster, node, seen),
         });
-    let mut phases: Vec<_> = nodes.filter(|phase| !phase.steps.is_empty()).collect();
-    if phases.iter().any(|phase| phase.steps.iter().any(|step| matches!(step, Step::StartNode(_)))) {
+    let mut phases: Vec<_> =
+        nodes.chain(joined(cluster, seen)).filter(|phase| !phase.steps.is_empty()).collect();
+    let starts_kubelet =
+        |step: &Step| matches!(step, Step::StartNode(_) | Step::UpdateNode(_) | Step::UpdateJoined { .. });
+    if phases.iter().flat_map(|phase| &phase.steps).any(starts_kubelet) && !rollout.is_downgrade() {
         // An interrupted run may have left old API servers, and Kubernetes supports no newer kubelets.
         let own = rollout.desired.objects.iter().filter(|id| is_control_plane(id));
         let gate = own.cloned().map(Check::RolledOut).collect();
@@ -49,24 +71,44 @@ pub(super) fn phases(rollout: Rollout<'_>) -> Vec<Phase> {
 
 fn steps(rollout: Rollout<'_>, node: &Node) -> Vec<Step> {
     let (cluster, seen, name) = (rollout.desired.cluster, rollout.seen, || node.name.clone());
-    let is_cordoned = matches!(&seen.api, Fact::Known(api) if api.cordoned.contains(&node.name));
-    let files = rollout.files(node, Turn::Node);
-    if !restarts(node, seen) {
-        return files.into_iter().chain(is_cordoned.then(|| Step::Uncordon(name()))).collect();
-    }
+    let (files, update) = (rollout.files(node, Turn::Node), update(node, seen));
     // Its pods need another node: those of a worker do not run on controllers, nor the control plane on workers.
-    let drains = cluster.nodes.iter().any(|other| other.role == node.role && other.name != node.name);
-    let mut steps: Vec<_> = drains.then(|| Step::Drain(name())).into_iter().collect();
-    steps.extend([Step::StopNode(name()), Step::CreateNode(name())]);
-    steps.extend(files);
-    steps.push(Step::StartNode(name()));
-    steps.extend((drains || is_cordoned).then(|| Step::Uncordon(name())));
-    steps
+    let can_drain = cluster.nodes.iter().any(|other| other.role == node.role && other.name != node.name);
+    if restarts(node, seen) && !restarts_first(cluster, node, seen) {
+        let steps = [Step::StopNode(name()), Step::CreateNode(name())].into_iter().chain(files);
+        let drains = can_drain && !has_broken_programs(node, seen);
+        return drained(&node.name, drains, steps.chain([Step::StartNode(name())]), seen);
+    }
+    // The programs first: the old ones may not understand the new files.
+    let steps = update.map(|_| Step::UpdateNode(name())).into_iter().chain(files);
+    drained(&node.name, can_drain && update == Some(Update::All), steps, seen)
 }
 
-fn gate(cluster: &Cluster, node: &Node, restarts: bool) -> Vec<Check> {
+/// Machines that joined take their programs from the first controller, which has the new ones by then.
+fn joined(cluster: &Cluster, seen: &Observed) -> Vec<Phase> {
+    let (Fact::Known(api), Some(first)) = (&seen.api, cluster.first_controller()) else { return Vec::new() };
+    let phase = |(node, update): &(String, Option<Update>)| {
+        let step = update.map(|_| Step::UpdateJoined { node: node.clone(), from: first.name.clone() });
+        let steps = drained(node, *update == Some(Update::All), step, seen);
+        Phase { id: PhaseId::Restart, steps, gate: vec![Check::NodeReady(node.clone())] }
+    };
+    // Nodes write the annotation that marks them as joined.
+    let is_own = |name: &String| seen.nodes.contains_key(name) || seen.stale_nodes.contains_key(name);
+    api.joined.iter().filter(|(name, _)| !is_own(name)).map(phase).collect()
+}
+
+/// Drains a node for some steps if `drains` is set. Also uncordons a node that an interrupted run has drained.
+fn drained(node: &str, drains: bool, steps: impl IntoIterator<Item = Step>, seen: &Observed) -> Vec<Step> {
+    let is_cordoned = matches!(&seen.api, Fact::Known(api) if api.cordoned.contains(node));
+    let uncordon = (drains || is_cordoned).then(|| Step::Uncordon(node.into()));
+    drains.then(|| Step::Drain(node.into())).into_iter().chain(steps).chain(uncordon).collect()
+}
+
+fn gate(cluster: &Cluster, node: &Node, seen: &Observed) -> Vec<Check> {
     let name = || node.name.clone();
+    let restarts = restarts(node, seen) || update(node, seen).is_some();
     let mut gate = vec![Check::UnitsReady(name()), Check::NodeReady(name())];
+    gate.extend((update(node, seen) == Some(Update::All)).then(|| Check::NodeUpdated(name())));
     if restarts && node.role == Role::Controller {
         gate.extend([Check::Member(name()), api_server_on(node)]);
     }

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use super::check::Check;
 use super::desired::Desired;
-use super::observed::{Fact, ObjectSeen, Observed};
+use super::observed::{ApiSeen, Fact, ObjectSeen, Observed};
 use super::phase::{Phase, PhaseId, Step};
 use super::recover;
-use super::restart::restarts;
+use super::restart::{restarts, update};
 use super::skipped::can_hold;
 use crate::cluster::{Node, Role};
 use crate::host::is_of_units;
+use crate::join::minor;
 use crate::names::{ETCD, INVITATION_CONFIG_MAP, KUBE_APISERVER, LEADER_ELECTED};
 use crate::object::ObjectId;
 use crate::paths::{MANIFEST_DIR, NODE_CONFIG, SECRETS_DIR};
@@ -66,6 +67,14 @@ impl Rollout<'_> {
         }
     }
 
+    /// Whether a running cluster returns to an older minor version. Its API servers change last then.
+    pub(super) fn is_downgrade(self) -> bool {
+        let Fact::Known(ApiSeen { versions: Some([from, to]), .. }) = &self.seen.api else { return false };
+        let runs =
+            !self.temporary && self.desired.cluster.nodes.iter().all(|it| !self.seen.is_down(&it.name));
+        runs && minor(to) < minor(from)
+    }
+
     /// Whether agents have to know other controllers before those join, or before their label changes.
     fn regroups(self) -> bool {
         let cluster = self.desired.cluster;
@@ -95,10 +104,12 @@ impl Rollout<'_> {
     /// Changes etcd, then the workloads. `starting` are the nodes that start only afterwards.
     pub(super) fn phases(self, workloads: &[ObjectId], starting: &[&Node]) -> Vec<Phase> {
         let mut phases = self.etcd();
-        phases.extend((0..=ORDER.len()).map(|turn| self.workloads(workloads, turn, starting)));
+        let turns = (0..=ORDER.len()).map(|turn| if self.is_downgrade() { ORDER.len() - turn } else { turn });
+        phases.extend(turns.map(|turn| self.workloads(workloads, turn, starting)));
         phases.retain(|phase| !phase.steps.is_empty() || !phase.gate.is_empty());
-        // Pods run the node's kayak, which is replaced only when the node restarts.
-        let outdated = self.desired.cluster.nodes.iter().filter(|node| restarts(node, self.seen));
+        // Pods run the node's kayak, which is replaced only after them.
+        let is_outdated = |node: &&Node| restarts(node, self.seen) || update(node, self.seen).is_some();
+        let outdated = self.desired.cluster.nodes.iter().filter(is_outdated);
         let install = outdated.map(|node| Step::InstallKayak(node.name.clone()));
         if let Some(first) = phases.first_mut().filter(|_| !self.temporary) {
             first.steps.splice(0..0, install);

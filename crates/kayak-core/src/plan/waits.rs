@@ -33,7 +33,10 @@ fn may_change(cluster: &Cluster, step: &Step, check: &Check) -> bool {
         // A kubelet that starts reports its pods as unready at first.
         (Step::WriteFiles { paths, .. }, Check::RolledOut(_)) => paths.iter().any(|path| is_of_units(path)),
         // DaemonSets change with the nodes.
-        (Step::StartNode(_) | Step::RemoveNode(_), Check::RolledOut(_)) => true,
+        (
+            Step::StartNode(_) | Step::UpdateNode(_) | Step::UpdateJoined { .. } | Step::RemoveNode(_),
+            Check::RolledOut(_),
+        ) => true,
         (Step::StopNode(node), _) => is_only_controller(cluster, node) || check.node() == Some(node),
         _ => false,
     }

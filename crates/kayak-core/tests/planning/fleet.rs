@@ -97,6 +97,7 @@ pub(crate) fn node_seen(container: ContainerState, member: bool) -> NodeSeen {
     NodeSeen {
         container,
         outdated: Vec::new(),
+        update: None,
         stale_files: Vec::new(),
         missing_images: Vec::new(),
         temporary: false,

@@ -8,7 +8,7 @@ use kayak_core::config::{EFFECTS, Effect};
 use kayak_core::paths::CLUSTER_CONFIG;
 use kayak_core::pki::certificates;
 use kayak_core::plan::{
-    Check, ContainerState, NodeSeen, ObjectSeen, Phase, PhaseId, Plan, Step, Violation, lint,
+    Check, ContainerState, NodeSeen, ObjectSeen, Phase, PhaseId, Plan, Step, Update, Violation, lint,
 };
 
 use crate::common::assets;
@@ -50,7 +50,7 @@ fn changed(before: &str, after: &str) -> Fleet {
 fn outdated(yaml: &str) -> Fleet {
     let mut fleet = Fleet::healthy(yaml);
     for (name, node) in &mut fleet.seen.nodes {
-        node.outdated.push("its image".into());
+        node.update = Some(Update::All);
         node.missing_images.push("kayak.local/etcd:v2".into());
         node.checkpoints = node.member;
         node.stale_files.push(KUBELET.into());
@@ -71,21 +71,57 @@ fn upgrade_changes_one_part_after_another() {
 }
 
 #[test]
-fn only_node_of_a_role_is_not_drained_and_restarts_last() {
+fn downgrade_changes_nodes_first_and_api_servers_last() {
+    let mut fleet = outdated("");
+    fleet.api().versions.as_mut().unwrap().reverse();
+    insta::assert_snapshot!("downgrade", fleet.plan());
+}
+
+#[test]
+fn joined_machines_follow_one_by_one_and_are_drained_for_a_new_kubelet() {
+    let mut fleet = Fleet::healthy("join: true\nnetwork: { mode: host, interface: tun0 }");
+    fleet.node("controller-0").update = Some(Update::Agent);
+    let joined =
+        [("attic", Some(Update::All)), ("shed", Some(Update::Agent)), ("interrupted", None), ("done", None)];
+    fleet.api().joined = joined.map(|(name, update)| (name.to_owned(), update)).into();
+    fleet.api().cordoned.insert("interrupted".into());
+    insta::assert_snapshot!("joined_machines", fleet.plan());
+}
+
+#[test]
+fn node_whose_new_programs_do_not_work_restarts_before_it_is_waited_for() {
+    for node in ["controller-1", "worker-1"] {
+        let mut fleet = Fleet::healthy("controllers: 3\nworkers: 2");
+        fleet.node(node).update = Some(Update::All);
+        fleet.seen.holding.retain(|check| check.node() != Some(node));
+        fleet.api().cordoned.insert(node.into());
+        let plan = fleet.plan();
+        assert!(plan.phases[0].steps.contains(&Step::StartNode(node.into())), "{plan}");
+        assert!(steps(&plan).iter().any(|step| matches!(step, Step::Uncordon(_))), "{plan}");
+        assert!(
+            !steps(&plan).iter().any(|step| matches!(step, Step::Drain(_) | Step::UpdateNode(_))),
+            "{plan}"
+        );
+    }
+}
+
+#[test]
+fn only_node_of_a_role_is_not_drained_and_keeps_running() {
     for yaml in ["", "workers: 1"] {
         let plan = outdated(yaml).plan();
         let steps = steps(&plan);
-        assert!(!steps.iter().any(|step| matches!(step, Step::Drain(_) | Step::PlaceTemporary(_))), "{plan}");
-        let stop = steps.iter().position(|step| matches!(step, Step::StopNode(_))).unwrap();
+        assert!(!steps.iter().any(|step| matches!(step, Step::Drain(_) | Step::StopNode(_))), "{plan}");
+        let update = steps.iter().position(|step| matches!(step, Step::UpdateNode(_))).unwrap();
         let apply = steps.iter().rposition(|step| matches!(step, Step::Apply(_))).unwrap();
-        assert!(apply < stop, "{plan}");
-        assert_eq!(plan.phases.last().unwrap().id, PhaseId::Verify, "everything was away for a moment");
+        assert!(apply < update, "{plan}");
+        assert_eq!(plan.phases.last().unwrap().id, PhaseId::Verify, "the kubelet has restarted");
     }
 }
 
 #[test]
 fn only_node_without_checkpoints_is_upgraded_by_a_temporary_control_plane() {
     let mut fleet = outdated("");
+    fleet.node("controller-0").outdated.push("its version of kayak".into());
     fleet.node("controller-0").checkpoints = false;
     let plan = fleet.plan();
     assert!(steps(&plan).iter().any(|step| matches!(step, Step::PlaceTemporary(_))), "{plan}");
@@ -165,7 +201,7 @@ fn every_setting_takes_effect_or_is_refused() {
         tried.insert(setting);
         let (_, effect) = EFFECTS.iter().find(|(name, _)| *name == setting).unwrap();
         let fleet = changed(before, after);
-        let refused = fleet.assets.cluster.config.refused_change(&assets(before).cluster.config);
+        let refused = fleet.assets.cluster.config.refused_change(&assets(before).cluster.config, false);
         assert_eq!(refused.is_some(), matches!(effect, Effect::Refused(_)), "{setting}: {refused:?}");
         if *effect == Effect::Rollout {
             assert!(has_effect(before, after), "`{setting}` changes nothing");

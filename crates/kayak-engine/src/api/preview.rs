@@ -9,7 +9,6 @@ use kayak_core::names::{CORDONED, KUBE_APISERVER};
 use kayak_core::object::{APPLIED, FIELDS, MANAGED_BY, Object, ObjectId};
 use kayak_core::plan::{ApiSeen, Edit, ObjectSeen, is_control_plane};
 use kayak_core::upgrade::version;
-use kube::ResourceExt;
 use kube::api::{Api, DynamicObject, ListParams};
 use serde_json::Value;
 
@@ -27,11 +26,11 @@ pub async fn preview(client: &kube::Client, objects: &[Object]) -> Result<ApiSee
             None => Ok(None),
         }
     };
-    let (desired, stale_objects, live, cordoned) = tokio::try_join!(
+    let (desired, stale_objects, live, nodes) = tokio::try_join!(
         desired.try_collect::<BTreeMap<_, _>>(),
         stale_objects(client, objects),
         live,
-        cordoned(client)
+        nodes(client)
     )?;
     let version = |object: &Value| {
         let image = object.pointer("/spec/template/spec/containers/0/image")?.as_str()?;
@@ -40,7 +39,12 @@ pub async fn preview(client: &kube::Client, objects: &[Object]) -> Result<ApiSee
     let versions = live.as_ref().zip(api_server);
     let versions = versions.and_then(|(live, new)| Some([version(&live.data)?, version(new.value())?]));
     let controllers = live.as_ref().and_then(controller_label);
-    Ok(ApiSeen { objects: desired, stale_objects, controllers, cordoned, versions })
+    let cordoned = nodes.iter().filter(|node| node["metadata"]["annotations"][CORDONED].is_string());
+    let cordoned = cordoned.filter_map(|node| Some(node["metadata"]["name"].as_str()?.to_owned())).collect();
+    let joined = versions.as_ref().zip(controllers.as_ref());
+    let joined =
+        joined.map(|([_, to], label)| crate::programs::of_joined(&nodes, to, label)).unwrap_or_default();
+    Ok(ApiSeen { objects: desired, stale_objects, controllers, cordoned, joined, versions })
 }
 
 /// Returns the label that the running API server selects nodes by.
@@ -51,12 +55,11 @@ fn controller_label(api_server: &DynamicObject) -> Option<ControllerLabel> {
     Some(ControllerLabel { name: name.clone(), value: value.as_str()?.to_owned() })
 }
 
-async fn cordoned(client: &kube::Client) -> Result<BTreeSet<String>, ApiError> {
+async fn nodes(client: &kube::Client) -> Result<Vec<Value>, ApiError> {
     let nodes: Api<DynamicObject> = Api::all_with(client.clone(), &resource("v1", "Node"));
     let fail = |source| ApiError::List { kind: "Node".into(), source: Box::new(source) };
-    let nodes = nodes.list_metadata(&ListParams::default()).await.map_err(fail)?;
-    let marked = nodes.iter().filter(|node| node.annotations().contains_key(CORDONED));
-    Ok(marked.map(ResourceExt::name_any).collect())
+    let nodes = nodes.list(&ListParams::default()).await.map_err(fail)?;
+    Ok(nodes.into_iter().map(super::whole).collect())
 }
 
 pub async fn preview_one(

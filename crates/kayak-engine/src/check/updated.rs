@@ -7,12 +7,13 @@ use futures::future::ready;
 use futures::stream::{BoxStream, unfold};
 use kayak_core::assets::Content;
 use kayak_core::chain::chain;
+use kayak_core::component::etcd::is_mirror_of;
 use kayak_core::names::ETCD;
-use kayak_core::object::{Object, ObjectId};
+use kayak_core::object::ObjectId;
 use kayak_core::paths::MANIFEST_DIR;
 use serde_json::Value;
 
-use super::{member, object, status};
+use super::{api_serves, member, object, status};
 use crate::cluster::ClusterHandle;
 use crate::rollout::{self, Verdict};
 
@@ -20,29 +21,22 @@ use crate::rollout::{self, Verdict};
 const TASKS: &str = "/run/containerd/io.containerd.runtime.v2.task/k8s.io";
 const POLL: Duration = Duration::from_millis(500);
 const NOT_REPLACED: &str = "the kubelet has not replaced its pod yet";
-/// What the API server does not complete or rewrite.
-const COMPARED: [&str; 4] = [
-    "/metadata/annotations/kayak~1inputs",
-    "/spec/containers/0/image",
-    "/spec/containers/0/command",
-    "/spec/containers/0/args",
-];
 
-/// The agent's report counts when the kubelet has replaced the pod: before, it is about the former one.
+/// The agent's report and the API's answer count when the container was replaced: before, they are about the former one.
 pub(super) fn member_updated<'a>(cluster: &'a ClusterHandle, node: &'a str) -> BoxStream<'a, Verdict> {
     let replaced = if cluster.assets.cluster.controllers().count() == 1 {
         restarted(cluster, node)
     } else {
         let mirror = ObjectId::in_system("v1", "Pod", format!("{ETCD}-{node}"));
         let manifest = manifest(cluster, node);
-        object(cluster, &mirror, move |pod| runs_from(manifest.as_ref(), pod))
+        object(cluster, &mirror, move |pod| runs_from(&manifest, pod))
     };
     let replaced = replaced.take_while(|verdict| ready(*verdict != Verdict::Holds));
-    replaced.chain(status(cluster, node, member)).boxed()
+    let is_healthy = status(cluster, node, member).take_while(|verdict| ready(*verdict != Verdict::Holds));
+    replaced.chain(is_healthy).chain(api_serves(cluster)).boxed()
 }
 
-/// Polls whether etcd's container is newer than the manifest. While the only member restarts there is no API, and the kubelet
-/// shows the new pod there up to two minutes later.
+/// Polls whether etcd's container is newer than the manifest. While the only member restarts there is no API.
 fn restarted<'a>(cluster: &'a ClusterHandle, node: &'a str) -> BoxStream<'a, Verdict> {
     let script = format!(
         "find {TASKS} -name config.json -newer {MANIFEST_DIR}/{ETCD}.yaml \
@@ -63,19 +57,15 @@ fn restarted<'a>(cluster: &'a ClusterHandle, node: &'a str) -> BoxStream<'a, Ver
     verdicts.boxed()
 }
 
-fn manifest(cluster: &ClusterHandle, node: &str) -> Option<Value> {
-    let files = cluster.assets.node_files(node);
-    let Content::File(text) = files.get(&format!("{MANIFEST_DIR}/{ETCD}.yaml"))? else { return None };
-    let objects = Object::parse_all(std::str::from_utf8(text).ok()?).ok()?;
-    objects.first().map(|object| object.value().clone())
+fn manifest(cluster: &ClusterHandle, node: &str) -> Vec<u8> {
+    match cluster.assets.node_files(node).get(&format!("{MANIFEST_DIR}/{ETCD}.yaml")) {
+        Some(Content::File(text)) => text.clone(),
+        Some(Content::Link(_)) | None => Vec::new(),
+    }
 }
 
-fn runs_from(manifest: Option<&Value>, pod: Option<&Value>) -> Verdict {
-    let same = |part: &&str| match (manifest, pod) {
-        (Some(manifest), Some(pod)) => manifest.pointer(part) == pod.pointer(part),
-        _ => false,
-    };
-    if !COMPARED.iter().all(same) {
+fn runs_from(manifest: &[u8], pod: Option<&Value>) -> Verdict {
+    if !pod.is_some_and(|pod| is_mirror_of(pod, manifest)) {
         return Verdict::NotYet(NOT_REPLACED.into());
     }
     rollout::ready(pod)
@@ -91,13 +81,16 @@ mod tests {
     fn former_pod_of_a_member_does_not_count() {
         let manifest = |args: &str| {
             json!({
-                "metadata": { "annotations": { "kayak/inputs": "a" } },
+                "apiVersion": "v1",
+                "kind": "Pod",
+                "metadata": { "name": "etcd", "annotations": { "kayak/inputs": "a" } },
                 "spec": { "containers": [{ "image": "etcd", "args": [args] }] },
             })
         };
         let mut pod = manifest("--new");
         pod["status"] = json!({ "conditions": [{ "type": "Ready", "status": "True" }] });
-        let verdict = |desired: &str, pod: &Value| runs_from(Some(&manifest(desired)), Some(pod));
+        let verdict =
+            |desired: &str, pod: &Value| runs_from(manifest(desired).to_string().as_bytes(), Some(pod));
         assert_eq!(verdict("--new", &pod), Verdict::Holds);
         assert_ne!(verdict("--newer", &pod), Verdict::Holds);
         pod["status"]["conditions"][0]["status"] = json!("False");

@@ -11,8 +11,9 @@ use async_trait::async_trait;
 use camino::{Utf8Path, Utf8PathBuf};
 use ipnet::IpNet;
 use kayak_core::cluster::{Cluster, HostNetwork, MachineFacts};
+use kayak_core::format::UPDATABLE_AGENT;
 use kayak_core::paths::BINARY;
-use kayak_core::plan::ContainerState;
+use kayak_core::plan::{ContainerState, Update};
 use kayak_core::preflight::Machine;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -76,6 +77,10 @@ pub trait Driver: fmt::Debug + Send + Sync {
     /// Creates a node's persistent directories, with images. An existing node gets the new specification at its next
     /// start.
     async fn create(&self, node: &NodeSpec) -> Result<(), DriverError>;
+
+    /// Gives a running node the programs of a new specification, by passing them to `kayak update-programs` in the node.
+    /// The rest of the image follows at the node's next start.
+    async fn update(&self, node: &NodeSpec) -> Result<(), DriverError>;
 
     /// Starts a created node from its disk alone.
     async fn start(&self, node: &NodeId) -> Result<(), DriverError>;
@@ -181,9 +186,12 @@ pub enum ClusterNetwork {
 /// A node container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeSpec {
-    /// The [version](kayak_core::format::AGENT) of the node's agent: its kayak is the one that created the node.
+    /// The [version](kayak_core::format::AGENT) of the node's agent: its kayak is the one that created or updated the node.
     #[serde(default = "first_format")]
     pub agent_format: u64,
+    /// The SHA-256 digest of that kayak.
+    #[serde(default)]
+    pub agent_digest: Option<String>,
     pub id: NodeId,
     pub image: String,
     pub network: NodeNetwork,
@@ -213,17 +221,24 @@ fn first_format() -> u64 {
 }
 
 impl NodeSpec {
-    /// Names the parts of a created node that differ from the desired specification.
+    /// Names the parts of a created node that differ from the desired specification, and that only a restart changes.
     pub fn differs_from(&self, desired: &Self) -> Vec<String> {
         let parts = [
-            (self.agent_format != desired.agent_format, "its version of kayak"),
-            (self.image != desired.image, "its image"),
+            (self.agent_format < UPDATABLE_AGENT, "its version of kayak"),
             (self.network != desired.network, "its network"),
             (self.memory_limit != desired.memory_limit, "its memory limit"),
             (self.mounts != desired.mounts, "its mounts"),
             (self.command != desired.command, "its first process"),
         ];
         parts.into_iter().filter(|(differs, _)| *differs).map(|(_, part)| part.to_owned()).collect()
+    }
+
+    /// Returns which programs differ from those of the desired specification.
+    pub fn update_to(&self, desired: &Self) -> Option<Update> {
+        if self.image != desired.image || self.agent_format != desired.agent_format {
+            return Some(Update::All);
+        }
+        (self.agent_digest.as_ref() != Some(desired.agent_digest.as_ref()?)).then_some(Update::Agent)
     }
 
     /// The command of nodes that run kayak's agent.

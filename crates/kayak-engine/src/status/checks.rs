@@ -114,6 +114,10 @@ fn evaluate(
         Check::RolledOut(id) => workloads::evaluate(cluster, objects, ready(answers)?, id),
         Check::Absent(id) => absent_from(ready(answers)?, id).map(Finding::from),
         Check::Registered(name) => Ok(registered(ready(answers)?.nodes.known()?.get(name)).into()),
+        Check::NodeUpdated(name) => {
+            let node = ready(answers)?.nodes.known()?.get(name);
+            Ok(crate::programs::updated(node, &cluster.images.kubernetes_version).into())
+        }
         Check::NodeReady(name) => Ok(node(cluster, name, ready(answers)?.nodes.known()?.get(name))),
     }
 }

@@ -65,8 +65,8 @@ fn uncordon(api: &ApiAnswer) -> Option<Fix> {
     (!cordoned.is_empty()).then(|| Fix::new(format!("kayak kubectl uncordon {}", cordoned.join(" "))))
 }
 
-/// Finds pods that a kubelet rejected for lack of room, which happens on full nodes after a restart: checkpoints count
-/// too. Controllers replace their pods, but nothing replaces others.
+/// Finds pods that a kubelet rejected for lack of room, for example after a restart with less memory.
+/// Controllers replace their pods, but nothing replaces others.
 fn not_admitted(api: &ApiAnswer) -> Option<Problem> {
     let is_lost = |pod: &&Value| {
         let is_rejected =

@@ -60,6 +60,7 @@ impl Machine {
     pub(crate) fn node(&self, name: &str, last: u8) -> NodeSpec {
         NodeSpec {
             agent_format: kayak_core::format::AGENT,
+            agent_digest: None,
             id: self.id(name),
             image: self.image.clone(),
             network: NodeNetwork::Bridge {

@@ -100,6 +100,19 @@ impl Driver for SimDriver {
         Ok(())
     }
 
+    async fn update(&self, spec: &NodeSpec) -> Result<(), DriverError> {
+        self.sim.effect("replace the node's programs").await;
+        self.sim.change(|world| {
+            let running = world.node.as_mut().and_then(|node| node.running.as_mut());
+            let running = running.ok_or_else(|| DriverError::new("update the node", "it does not run"))?;
+            running.spec = spec.clone();
+            Ok(())
+        })?;
+        self.sim.effect("record the node's programs").await;
+        self.sim.change(|world| world.node.iter_mut().for_each(|node| node.spec = spec.clone()));
+        Ok(())
+    }
+
     async fn start(&self, id: &NodeId) -> Result<(), DriverError> {
         self.sim.effect("start the node").await;
         let fail = |why: &str| DriverError::new(format!("start node `{}`", id.name), why);

@@ -165,7 +165,8 @@ impl Node {
             stored.update("kubelet", os, Some(json!("linux")));
             is_ready = stored.field(&has_range).is_some();
             let ready = json!({ "type": "Ready", "status": if is_ready { "True" } else { "False" } });
-            stored.set_status(json!({ "conditions": [ready], "allocatable": { "pods": "110" } }));
+            let kubelet = json!({ "kubeletVersion": kayak_core::upgrade::version(&self.running.as_ref().unwrap().spec.image) });
+stored.set_status(json!({ "conditions": [ready], "allocatable": { "pods": "110" }, "nodeInfo": kubelet }));
         });
         let processes = &self.running.as_ref().unwrap().processes;
         let mirrors: BTreeSet<_> =

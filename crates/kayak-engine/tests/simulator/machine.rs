@@ -217,7 +217,7 @@ pub(crate) struct Inventory {
 
 fn cluster(desired: &UpRequest) -> Cluster {
     let image = |name| Ok::<_, ()>(format!("kayak.local/{name}:v{}", desired.version));
-    let images = Images::of("v1.36.3", image).unwrap();
+    let images = Images::of(&format!("v{}", desired.version), image).unwrap();
     let config = Config::parse(&desired.config).unwrap();
     Cluster::resolve(config, &desired.config, images, &facts()).unwrap()
 }

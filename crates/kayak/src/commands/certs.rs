@@ -101,7 +101,7 @@ fn renew(cx: &Context, name: &str, args: &RenewArgs) -> Result<ExitCode, Command
             .hint(format!("nothing was changed; use {}", Vec::from_iter(renewable).join(", "))));
     }
     let named = if args.names.is_empty() { renewable } else { BTreeSet::from_iter(args.names.clone()) };
-    session.reconcile(Rendering::renewed(assets, &named)?, &Named::default(), None)?;
+    session.reconcile(Rendering::renewed(assets, &named)?, &Named::keeping_programs(), None)?;
     let message = format!("renewed {}", Vec::from_iter(named.clone()).join(", "));
     report::result(cx.output, &json!({ "renewed": named }), &message)?;
     Ok(ExitCode::SUCCESS)

@@ -6,7 +6,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Subcommand;
-use kayak_agent::{agent, etcd, init, inspect, instance, look, member, pods, probe, sockets, status};
+use kayak_agent::{
+    agent, etcd, init, inspect, instance, look, member, pods, probe, programs, sockets, status,
+};
 use kayak_core::paths::NODE_CONFIG;
 use kayak_core::pods::PodRow;
 use kayak_core::sockets::SocketRow;
@@ -42,6 +44,9 @@ pub enum InsideCommand {
     /// Renew the certificates on this controller's disk, and list them
     #[command(hide = true)]
     RenewCertificates,
+    /// Install the programs of a tar archive from standard input, and replace the agent
+    #[command(hide = true)]
+    UpdatePrograms,
     /// Probe the health of a component
     #[command(hide = true)]
     Probe(ProbeArgs),
@@ -150,6 +155,7 @@ pub fn run(cx: &Context, command: InsideCommand) -> Result<ExitCode, CommandErro
             let renewed = keystore::renew_in_node("/".into(), time::OffsetDateTime::now_utc())?;
             report::all(&renewed.into_iter().map(camino::Utf8PathBuf::into_string).collect::<Vec<_>>());
         }
+        InsideCommand::UpdatePrograms => block_on(async { Ok(programs::update(std::io::stdin()).await?) })?,
         InsideCommand::Probe(args) => block_on(async { Ok(probe::run(args.into()).await?) })?,
         InsideCommand::Pods { tail } => {
             let rows = block_on(async { Ok(pods::list(tail).await?) })?;

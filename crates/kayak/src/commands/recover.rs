@@ -126,7 +126,7 @@ pub fn run(cx: &Context, args: &RecoverArgs) -> Result<ExitCode, CommandError> {
         let cluster = ClusterHandle::new(assets, cx.driver()?).await?;
         let recover = Recover { stays: args.temporary, etcd: args.etcd_data(&cluster).await? };
         let revert = args.revert.iter().cloned().collect();
-        let named = Named { revert, recover: Some(recover), ..Named::default() };
+        let named = Named { revert, recover: Some(recover), ..Named::keeping_programs() };
         if !args.yes {
             let decision = decide(&cluster, &kept, &BTreeMap::new(), &named).await?;
             print(cx, &cluster, &decision, false).await?;

@@ -36,7 +36,7 @@ pub fn run(cx: &Context, args: &ResumeArgs) -> Result<ExitCode, CommandError> {
     if kept.joined.is_some() {
         require_accepted(cx, &assets, has_moved)?;
         let [join, token] = join_again(&assets);
-        return bring_up_kept(cx, &directory, &args.run).map_err(|error| {
+        return bring_up_kept(cx, &directory, &Named::keeping_programs(), &args.run).map_err(|error| {
             error.hint(format!("if the cluster's first machine has another address, {join}")).hint(token)
         });
     }
@@ -45,7 +45,7 @@ pub fn run(cx: &Context, args: &ResumeArgs) -> Result<ExitCode, CommandError> {
         let configuration = Configuration { config, source, given: false };
         return apply(cx, &configuration, Named::default(), None, &args.run);
     }
-    bring_up_kept(cx, &directory, &args.run)
+    bring_up_kept(cx, &directory, &Named::keeping_programs(), &args.run)
 }
 
 /// Refuses to start a node that the cluster which it joined would not accept any more.

@@ -1,6 +1,7 @@
 use std::process::ExitCode;
 
 use camino::Utf8PathBuf;
+use kayak_core::plan::Named;
 
 use crate::args::RunArgs;
 use crate::context::Context;
@@ -21,5 +22,5 @@ pub struct StartArgs {
 
 pub fn run(cx: &Context, args: &StartArgs) -> Result<ExitCode, CommandError> {
     require_root()?;
-    bring_up_kept(cx, &args.assets, &args.run)
+    bring_up_kept(cx, &args.assets, &Named::default(), &args.run)
 }

@@ -161,7 +161,7 @@ mod tests {
 
     /// The tag of the node image only has the version of Kubernetes.
     #[test]
-    fn nodes_restart_for_a_new_containerd() {
+    fn nodes_are_updated_for_a_new_containerd() {
         let catalog = Catalog::embedded().unwrap();
         let parts = catalog
             .components()
@@ -170,7 +170,7 @@ mod tests {
         let versions: Vec<_> = parts.map(|it| it.version.to_string()).collect();
         assert_eq!(
             (versions.join(" ").as_str(), AGENT),
-            ("v1.9.1 v2.2.9 v1.4.3", 3),
+            ("v1.9.1 v2.2.9 v1.4.3", 4),
             "raise `AGENT`, and state the new versions here"
         );
     }

@@ -8,7 +8,7 @@ use std::process::Command;
 use crate::cluster::{Cluster, FIRST, eventually, expect, scratch, show, succeed};
 
 /// kubectl with a kubeconfig and nothing else.
-pub fn kubectl_with(cluster: &Cluster, kubeconfig: &Path, arguments: &[&str]) -> Result<String, String> {
+fn kubectl_with(cluster: &Cluster, kubeconfig: &Path, arguments: &[&str]) -> Result<String, String> {
     let mut command = Command::new(cluster.kubectl_program());
     let output = command.args(arguments).env("KUBECONFIG", kubeconfig).output().unwrap();
     if output.status.success() {

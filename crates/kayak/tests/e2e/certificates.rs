@@ -9,10 +9,8 @@ use kayak_core::pki::is_root;
 use kayak_engine::{asset_dir, keystore};
 use time::{Duration, OffsetDateTime};
 
-use crate::access::kubectl_with;
-use crate::client::Poller;
-use crate::cluster::{Cluster, FIRST, eventually, scratch, show, succeed};
-use crate::measure::timed;
+use crate::cluster::{Cluster, FIRST, empty_directory, eventually, expect, show, succeed};
+use crate::writer::without_failed_requests;
 
 pub fn renewed_certificates_are_used_without_restarts(cluster: &Cluster) {
     let mut started = cluster.containers_started();
@@ -58,25 +56,28 @@ pub fn cluster_resumes_after_its_certificates_expired(cluster: &Cluster) {
 }
 
 pub fn old_credentials_are_refused_after_all_keys_were_replaced(cluster: &Cluster) {
-    let kubeconfig = || std::fs::read_to_string(cluster.assets().join("auth/kubeconfig")).unwrap();
-    let (old, token) = (kubeconfig(), cluster.kubectl(&["create", "token", "default"]));
+    let (tls, old) = (cluster.assets().join("tls"), empty_directory("old-keys"));
+    let certificate = [("certificate", "admin.crt"), ("key", "admin.key")].map(|(flag, file)| {
+        std::fs::copy(tls.join(file), old.join(file)).unwrap();
+        format!("--client-{flag}={}", old.join(file).display())
+    });
+    let token = [format!("--token={}", cluster.kubectl(&["create", "token", "default"]).trim())];
+    let assert_answers = |code, words: &[&str]| {
+        for credentials in [&certificate[..], &token] {
+            let mut kubectl = Command::new(cluster.kubectl_program());
+            kubectl.args(["--kubeconfig=/dev/null", "get", "--raw=/api"]).args(credentials);
+            kubectl.arg(format!("--server=https://{}", cluster.api()));
+            expect(code, kubectl.arg("--certificate-authority").arg(tls.join("ca.crt")), words);
+        }
+    };
+    assert_answers(0, &[]);
     for step in 1..=3 {
-        let client = Poller::start(cluster, None, &cluster.api());
         let done = format!("step {step} of 3");
-        timed(&format!("({done})"), || cluster.expect(0, &["certs", "rotate-ca", "--now"], &[&done]));
-        client.stop().assert_no_failures("a client");
+        without_failed_requests(cluster, &format!("rotate-ca-{step}"), || {
+            cluster.expect(0, &["certs", "rotate-ca", "--now"], &[&done]);
+        });
         cluster.assert_plan_is_empty();
     }
-    let new = kubeconfig();
-    let has_ca = |line: &str| line.contains("certificate-authority-data");
-    let old_certificate = old.lines().zip(new.lines()).map(|(old, new)| if has_ca(old) { new } else { old });
-    let no_certificate = new.lines().filter(|line| !line.contains("client-"));
-    let file = scratch().join("old.kubeconfig");
-    for (lines, token) in
-        [(old_certificate.collect::<Vec<_>>(), ""), (no_certificate.collect(), token.trim())]
-    {
-        std::fs::write(&file, lines.join("\n")).unwrap();
-        let refused = kubectl_with(cluster, &file, &["get", "pods", "--token", token]).unwrap_err();
-        assert!(refused.contains("Unauthorized") || refused.contains("must be logged in"), "{refused}");
-    }
+    assert_answers(1, &["must be logged in"]);
+    crate::status::wait_until_healthy(cluster);
 }

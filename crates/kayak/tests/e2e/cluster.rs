@@ -17,10 +17,6 @@ const KAYAK: &str = env!("CARGO_BIN_EXE_kayak");
 /// The only node of most clusters.
 pub const FIRST: &str = "controller-0";
 
-/// Makes a terminating API server close its watches at once. By default it waits a minute for them, in every rollout.
-const QUICK_ROLLOUTS: &str =
-    "components: { kube-apiserver: { extraArgs: { shutdown-watch-termination-grace-period: 1s } } }";
-
 /// How long to wait for conditions without a documented limit.
 pub const TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -37,12 +33,11 @@ impl Cluster {
     /// `index` selects address ranges that no other cluster has. `settings` are lines of YAML; those that come first and
     /// are indented belong to `network`.
     pub fn new(name: &str, index: u8, settings: &str) -> Self {
-        let components = if settings.contains("components:") { "" } else { QUICK_ROLLOUTS };
         let (pods, services) = (200 + index, 100 + index);
         Self::with_config(
             name,
             &format!(
-                "name: {name}\n{components}\nnetwork:\n  egress: false\n  nodes: 10.253.{index}.0/24\n  \
+                "name: {name}\nnetwork:\n  egress: false\n  nodes: 10.253.{index}.0/24\n  \
                  pods: 10.{pods}.0.0/16\n  services: 10.{services}.0.0/16\n{settings}"
             ),
         )

@@ -6,6 +6,8 @@ use std::process::Stdio;
 use crate::client::Poller;
 use crate::cluster::{Cluster, FIRST, Running, expect, kayak, succeed};
 use crate::pivot::poll_in_pod;
+use crate::settings::with_etcd_flag;
+use crate::writer::without_failed_requests;
 
 pub const API_SERVER: &str = "daemonset/kube-apiserver";
 
@@ -93,4 +95,32 @@ pub fn clients_lose_no_request_while_api_server_rolls_out_and_back(cluster: &Clu
     outside.stop().assert_no_failures("the client outside, during rollouts");
     inside.stop().assert_no_failures("the client in a pod, during rollouts");
     assert_components_are_healthy(cluster);
+}
+
+pub fn clients_lose_no_request_while_etcd_gets_a_new_flag(cluster: &Cluster) {
+    let config = cluster.read_config();
+    let with_flag = with_etcd_flag(&config, "max-txn-ops: 200");
+    without_failed_requests(cluster, "etcd-flag", || {
+        for (config, has_flag) in [(&with_flag, true), (&config, false)] {
+            cluster.write_config(config);
+            cluster.up();
+            let flags = std::fs::read_to_string(format!(
+                "/proc/{}/cmdline",
+                cluster.process(FIRST, "etcd ").as_raw_nonzero()
+            ));
+            assert_eq!(flags.unwrap().contains("--max-txn-ops=200"), has_flag);
+            let mirror = [
+                "-n",
+                "kube-system",
+                "get",
+                "pod",
+                "etcd-controller-0",
+                "-o",
+                "jsonpath={.status.phase}{..args}",
+            ];
+            cluster.wait_for(&mirror, |pod| {
+                pod.starts_with("Running") && pod.contains("--max-txn-ops=200") == has_flag
+            });
+        }
+    });
 }

@@ -15,6 +15,7 @@ use crate::cluster::{
     Cluster, FIRST, Running, empty_directory, eventually, expect, guest_state, show, succeed,
 };
 use crate::netns::Netns;
+use crate::upgrade::{assert_agent_is, rebuilt_kayak};
 use crate::{scan, web};
 
 /// The addresses of the first and of the second machine.
@@ -36,8 +37,7 @@ pub fn machine_joins_becomes_controller_and_is_removed() {
     machines.assert_token_grants_only_a_node_certificate(&token);
     let settings = machines.settings_of_the_guest();
     let flags = ["--label", "disk=big", "--taint", "quiet=night:NoSchedule", "--config", &settings];
-    machines.guest.kayak(&Machines::join(&token, &flags));
-    machines.wait_until_ready("True");
+    machines.join_with_another_kayak_and_get_the_clusters(&token, &flags);
     machines.assert_guest_has_its_own_settings();
     machines.assert_taken_names_are_refused(&token);
     machines.assert_guest_cannot_take_packets_of_other_nodes();
@@ -57,12 +57,12 @@ pub fn joined_controller_restarts_is_demoted_and_removed_when_dead() {
     let machines = Machines::new();
     machines.move_from_bridge_to_host_network();
     let token = machines.token(&["--controller"]);
-    machines.guest.kayak(&Machines::join(&token, &[]));
-    machines.wait_until_ready("True");
+    let other = machines.join_with_another_kayak_and_get_the_clusters(&token, &[]);
     machines.promote();
     // Without the second controller etcd has no majority, so the node starts without an API.
     machines.guest.kayak(&["stop"]);
-    machines.guest.kayak(&["resume"]);
+    succeed(&mut machines.guest.command_of(&other, &["resume"]));
+    assert_agent_is(&machines.guest, GUEST, env!("CARGO_BIN_EXE_kayak"));
     machines.wait_for_both_controllers();
     machines.wait_until_ready("True");
     machines.wait_until_nothing_is_to_do();
@@ -106,6 +106,18 @@ impl Machines {
         let cluster = Cluster::dual_stack("e2e-join", 52, false, SETTINGS).on(&first);
         let guest = Cluster::new("e2e-guest", 53, "").on(&second).with_state(guest_state());
         Self { guest, cluster, first, second }
+    }
+
+    /// Returns the path of the second machine's kayak.
+    fn join_with_another_kayak_and_get_the_clusters(&self, token: &Value, flags: &[&str]) -> String {
+        let other = rebuilt_kayak();
+        succeed(&mut self.guest.command_of(&other, &Self::join(token, flags)));
+        self.wait_until_ready("True");
+        let digest = "jsonpath={.metadata.annotations.kayak/agent}";
+        self.cluster.wait_for(&["get", "node", GUEST, "-o", digest], |digest| !digest.is_empty());
+        self.cluster.up();
+        assert_agent_is(&self.guest, GUEST, env!("CARGO_BIN_EXE_kayak"));
+        other
     }
 
     fn move_from_bridge_to_host_network(&self) {

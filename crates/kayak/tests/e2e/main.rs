@@ -48,6 +48,7 @@ mod virtual_address;
 mod vpn;
 mod web;
 mod workloads;
+mod writer;
 
 use std::process::ExitCode;
 
@@ -98,6 +99,7 @@ const ONE_NODE: Scenarios<stage::OnCluster> = scenarios![
     status::support_archive_contains_logs_but_no_secrets,
     node::serving_certificates_are_approved_for_own_names_only,
     control_plane::clients_lose_no_request_while_api_server_rolls_out_and_back,
+    control_plane::clients_lose_no_request_while_etcd_gets_a_new_flag,
     certificates::renewed_certificates_are_used_without_restarts,
     upgrade::interrupted_upgrade_continues_and_is_undone_without_a_lost_request,
     edits::edits_are_kept_until_they_are_reverted_by_name,
@@ -149,6 +151,8 @@ const ALONE_SOAK: Scenarios<fn()> = scenarios![
     virtual_address::ipv6_virtual_address_moves_when_its_agent_or_node_ends,
     // `kayak-agent/src/load_balancer/health.rs` says when an instance may hang.
     pivot::busy_machine_restarts_no_component,
+    // `kayak-core/src/checkpoint/reserve.rs` says when room is reserved.
+    power_loss::full_node_keeps_all_pods_after_a_power_loss,
 ];
 
 const ONE_NODE_SOAK: Scenarios<stage::OnCluster> = scenarios![
@@ -160,6 +164,8 @@ const ONE_NODE_SOAK: Scenarios<stage::OnCluster> = scenarios![
     repairs::revert_repairs_workloads_without_a_good_revision,
     // `power_loss::bad_rollout_…`, and unit tests in `kayak-agent/src/checkpoint/store`.
     power_loss::node_recovers_with_damaged_files_and_without_control_plane_pods,
+    // `kayak-engine/src/keystore/tests.rs` interrupts the rotation at every file.
+    certificates::old_credentials_are_refused_after_all_keys_were_replaced,
 ];
 
 const OWN_CLUSTER_SOAK: Scenarios<fn()> = scenarios![
@@ -193,16 +199,20 @@ const SIX_NODES_SOAK: Scenarios<stage::OnCluster> = scenarios![
     six_nodes::nodes::controllers_are_removed_alive_and_dead_and_added_again,
     // `tests/simulator` changes every setting, and the planner's tests have several nodes.
     six_nodes::settings::clients_are_answered_while_every_part_gets_new_settings,
+    // The same on one node.
+    control_plane::clients_lose_no_request_while_etcd_gets_a_new_flag,
     // `kayak-engine/src/keystore/tests.rs` interrupts the rotation at every file.
     certificates::old_credentials_are_refused_after_all_keys_were_replaced,
+    // `tests/simulator` moves one node.
+    six_nodes::settings::all_nodes_get_new_addresses,
 ];
 
-/// They build an older Kubernetes first, which takes up to 25 minutes.
+/// They build two more versions of Kubernetes first.
 const UPGRADES_SOAK: Scenarios<fn()> = scenarios![
     // `upgrade::interrupted_upgrade_…` changes one image.
-    upgrade::one_node_gets_the_next_minor_version_and_returns,
+    upgrade::one_node_gets_each_minor_version_and_returns,
     // The planner's tests have several nodes, and `tests/simulator` interrupts upgrades.
-    upgrade::controllers_get_the_next_minor_version_and_return,
+    upgrade::controllers_get_each_minor_version_and_return,
 ];
 
 /// Ordered by cost, so that most errors are found early.

@@ -107,3 +107,45 @@ pub fn node_recovers_with_damaged_files_and_without_control_plane_pods(cluster: 
     std::fs::write(pods, "").unwrap();
     resume(cluster, &since, || web::answers_by_name(cluster));
 }
+
+/// Nothing replaces pods without a controller, so the kubelet must not reject one in favour of a checkpoint.
+pub fn full_node_keeps_all_pods_after_a_power_loss() {
+    let cluster = Cluster::new("e2e-full", 43, "");
+    cluster.up();
+    cluster.load_web_image();
+    let spec = format!("{{ containers: [{{ name: web, image: '{}' }}] }}", image::WEB);
+    let pod = |number| {
+        format!("---\napiVersion: v1\nkind: Pod\nmetadata: {{ name: web-{number} }}\nspec: {spec}\n")
+    };
+    cluster.apply(&(0..110).map(pod).collect::<Vec<_>>().concat());
+    let running = ["get", "pods", "-A", "--field-selector=status.phase=Running", "-o", "name"];
+    let before = cluster.wait_for(&running, |pods| pods.lines().count() == 110);
+    eventually("the pending pods in the status", || {
+        let (report, is_healthy) = cluster.status();
+        let problems = report["problems"].to_string();
+        if !is_healthy && problems.contains("Too many pods") { Ok(()) } else { Err(problems) }
+    });
+    checkpoints::wait_until_kept(&cluster);
+
+    let since = cluster.cut_power(&[FIRST]);
+    let start = Instant::now();
+    let mut resume = Running(cluster.command(&["resume"]).stdout(Stdio::null()).spawn().unwrap());
+    cluster
+        .wait_for(&["--request-timeout=2s", "annotate", "--overwrite", "node", FIRST, "written=yes"], |_| {
+            true
+        });
+    let first_write = start.elapsed();
+    assert!(resume.0.wait().unwrap().success());
+    cluster.wait_for(&running, |pods| pods == before);
+    assert_eq!(
+        cluster.kubectl(&["get", "pods", "-A", "--field-selector=status.phase=Failed", "-o", "name"]),
+        ""
+    );
+    cluster.kubectl(&["delete", "pods", "--field-selector=spec.nodeName="]);
+    eventually("all pods", || all_pods_started(&cluster, &since));
+    assert_within(
+        "the first write after the power loss of a full node",
+        first_write,
+        Duration::from_secs(15),
+    );
+}

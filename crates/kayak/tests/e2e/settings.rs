@@ -12,7 +12,7 @@ use crate::status::wait_until_healthy;
 const SETTINGS: &str = r#"  provider: none
 components:
   kube-apiserver:
-    extraArgs: { event-ttl: 2h, audit-log-maxsize: 33, shutdown-watch-termination-grace-period: 1s }
+    extraArgs: { event-ttl: 2h, audit-log-maxsize: 33 }
     env: { GOGC: 77 }
     resources: { requests: { cpu: 150m }, limits: { memory: 2Gi } }
   etcd: { extraArgs: { max-wals: 3 }, env: { GOGC: 78 } }
@@ -153,7 +153,7 @@ fn assert_node_has_its_settings(cluster: &Cluster) {
 
 /// Adds a flag of etcd to the configuration of a cluster.
 pub fn with_etcd_flag(config: &str, flag: &str) -> String {
-    config.replace("components: {", &format!("components: {{ etcd: {{ extraArgs: {{ {flag} }} }},"))
+    format!("{config}components: {{ etcd: {{ extraArgs: {{ {flag} }} }} }}\n")
 }
 
 /// The limit of a node's control group, which the node sees as its root, in bytes.

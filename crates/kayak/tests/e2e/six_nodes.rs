@@ -6,7 +6,6 @@ pub mod nodes;
 pub mod pods;
 pub mod power_loss;
 pub mod settings;
-mod writer;
 
 use serde_json::Value;
 
@@ -43,7 +42,7 @@ fn other_controllers(node: &str) -> Vec<&'static str> {
 }
 
 /// The controllers' addresses for clients outside the nodes.
-fn api_addresses(cluster: &Cluster) -> Vec<String> {
+pub fn api_addresses(cluster: &Cluster) -> Vec<String> {
     let nodes = cluster.list(&["nodes", "-l", "node-role.kubernetes.io/control-plane"]);
     let address =
         |node: &Value| node["status"]["addresses"][0]["address"].as_str().unwrap().to_owned() + ":6443";

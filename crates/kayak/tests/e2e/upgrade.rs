@@ -2,26 +2,23 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::time::Instant;
+use std::time::Duration;
 
 use serde_json::json;
 
-use crate::client::Poller;
-use crate::cluster::{Cluster, FIRST, expect, scratch, succeed};
+use crate::client::{Client, Poller};
+use crate::cluster::{Cluster, FIRST, eventually, expect, scratch, succeed};
 use crate::measure::record;
 use crate::pivot::poll_in_pod;
+use crate::status::wait_until_healthy;
 use crate::web;
+use crate::writer::without_failed_requests;
 
 /// Where kayak's program has the version of its smallest image.
 const PAUSE: &str = "nowhere else.\nversion: v1.0.";
 
-/// The minor version before the default one.
-const FORMER: &str = "1.35";
-const NEWER: &str = "1.36";
-
 /// Copies kayak with a newer version of one image, which takes no compiler and no linker.
 fn newer_kayak() -> String {
-    let path = scratch().join("newer-kayak");
     let mut program = std::fs::read(env!("CARGO_BIN_EXE_kayak")).unwrap();
     let places: Vec<_> = program
         .windows(PAUSE.len())
@@ -33,6 +30,16 @@ fn newer_kayak() -> String {
     for at in places {
         program[at + PAUSE.len()] = b'1';
     }
+    write_program("newer-kayak", &program)
+}
+
+/// Copies kayak with another digest, as another build of the same sources has.
+pub fn rebuilt_kayak() -> String {
+    write_program("rebuilt-kayak", &[std::fs::read(env!("CARGO_BIN_EXE_kayak")).unwrap(), vec![0]].concat())
+}
+
+fn write_program(name: &str, program: &[u8]) -> String {
+    let path = scratch().join(name);
     std::fs::write(&path, program).unwrap();
     std::fs::set_permissions(&path, PermissionsExt::from_mode(0o755)).unwrap();
     path.to_str().unwrap().to_owned()
@@ -46,19 +53,50 @@ pub fn interrupted_upgrade_continues_and_is_undone_without_a_lost_request(cluste
     let pods = cluster.containers_started();
     let (inside, outside) = (poll_in_pod(cluster), Poller::start(cluster, None, &cluster.api()));
 
-    expect(0, &mut upgrade(&["plan"]), &["load pause:v1.0.1", "every step can be undone"]);
+    let request = "GET /api/v1/namespaces?watch=1&fieldSelector=metadata.name%3Dupgraded";
+    let mut watch = Client::new(cluster).send(&cluster.api(), request, "", Duration::from_secs(10)).unwrap();
+    let kubelet = cluster.process(FIRST, "/usr/local/bin/kubelet");
+    give_older_kubelet(cluster);
+
+    expect(
+        0,
+        &mut upgrade(&["plan"]),
+        &["load pause:v1.0.1", "none of your pods restarts", "every step can be undone"],
+    );
     succeed(&mut upgrade(&["--until", "images", "--output", "json"]));
     assert_eq!(sandbox().trim(), "pause:v1.0.0");
     succeed(&mut upgrade(&["--output", "json"]));
     assert_eq!(sandbox().trim(), "pause:v1.0.1");
+    assert_agent_is(cluster, FIRST, &newer);
+    assert_ne!(cluster.process(FIRST, "/usr/local/bin/kubelet"), kubelet);
     assert_is_snapshot(&cluster.directory().join("previous/etcd.db"));
     succeed(&mut upgrade(&["undo", "--yes", "--output", "json"]));
     assert_eq!(sandbox().trim(), "pause:v1.0.0");
+    assert_agent_is(cluster, FIRST, env!("CARGO_BIN_EXE_kayak"));
     cluster.assert_plan_is_empty();
+    cluster.kubectl(&["create", "namespace", "upgraded"]);
+    assert!(watch.line().unwrap().is_some_and(|event| event.contains("ADDED")), "the connection has ended");
+    cluster.kubectl(&["delete", "namespace", "upgraded", "--wait=false"]);
 
     outside.stop().assert_no_failures("the client outside, during an upgrade");
     inside.stop().assert_no_failures("the client in a pod, during an upgrade");
     assert_eq!(cluster.containers_started(), pods, "restarted pods");
+}
+
+/// Makes the node look as if it had started from an older image.
+fn give_older_kubelet(cluster: &Cluster) {
+    cluster.script(
+        FIRST,
+        "cd /usr/local/bin && cp kubelet old && echo >> old && touch -r kubelet old && mv old kubelet",
+    );
+    let record = cluster.directory().join("nodes").join(FIRST).join("local.json");
+    let text = std::fs::read_to_string(&record).unwrap();
+    std::fs::write(record, text.replace("/node:v1.", "/node:v0.")).unwrap();
+}
+
+pub fn assert_agent_is(cluster: &Cluster, node: &str, program: &str) {
+    let agent = format!("/proc/{}/exe", cluster.process(node, "/usr/bin/kayak agent").as_raw_nonzero());
+    assert!(std::fs::read(agent).unwrap() == std::fs::read(program).unwrap(), "the agent is not {program}");
 }
 
 /// A snapshot has whole sectors, and a SHA-256 digest behind them.
@@ -67,53 +105,46 @@ fn assert_is_snapshot(path: &Path) {
     assert_eq!((file.len() % 512, file.permissions().mode() & 0o777), (32, 0o600));
 }
 
-pub fn one_node_gets_the_next_minor_version_and_returns() {
-    let cluster = Cluster::new("e2e-upgrade", 40, &format!("kubernetes: '{FORMER}'\n"));
-    change_minor_version_and_back(&cluster, "10.253.40.2:6443");
+pub fn one_node_gets_each_minor_version_and_returns() {
+    let cluster = Cluster::new("e2e-upgrade", 40, "kubernetes: '1.35'\n");
+    assert_eq!(change_minor_versions(&cluster), 0, "restarted pods");
 }
 
-pub fn controllers_get_the_next_minor_version_and_return() {
-    let settings = "controllers: 3\nworkers: 2\napi: { vip: 10.253.41.250 }";
-    let cluster = Cluster::new("e2e-upgrades", 41, &format!("kubernetes: '{FORMER}'\n{settings}\n"));
-    change_minor_version_and_back(&cluster, "10.253.41.250:6443");
+pub fn controllers_get_each_minor_version_and_return() {
+    let settings = "kubernetes: '1.35'\ncontrollers: 3\nworkers: 2\napi: { vip: 10.253.41.250 }\n";
+    change_minor_versions(&Cluster::new("e2e-upgrades", 41, settings));
 }
 
-/// Records what users notice.
-fn change_minor_version_and_back(cluster: &Cluster, address: &str) {
+/// Upgrades twice, and undoes the second upgrade. Returns how many pods of the user restarted.
+fn change_minor_versions(cluster: &Cluster) -> usize {
     cluster.up();
     cluster.load_web_image();
     web::deploy(cluster);
-    cluster.kubectl(&["create", "configmap", "kept", "--from-literal=key=value"]);
-    let config = cluster.read_config().replace(FORMER, NEWER);
-    cluster.write_config(&config);
-    cluster.expect(0, &["upgrade", "rehearse", "--config", cluster.config()], &["reads all"]);
-
-    for (arguments, minor) in
-        [(&["upgrade", "--config", cluster.config()][..], NEWER), (&["upgrade", "undo", "--yes"], FORMER)]
-    {
-        let (pods, start) = (cluster.containers_started_in("default"), Instant::now());
-        let client = Poller::start(cluster, None, address);
-        cluster.kayak(arguments);
-        let (seconds, seen) = (start.elapsed().as_secs(), client.stop());
-        let now = cluster.containers_started_in("default");
-        let restarted = now.iter().filter(|(pod, started)| pods.get(*pod) != Some(started)).count();
-        let result = json!({
-            "cluster": cluster.name,
-            "to": minor,
-            "seconds": seconds,
-            "requests": seen.requests,
-            "failedRequests": seen.failures.len(),
-            "longestSecondsWithoutAnswer": seen.gap.as_secs_f64(),
-            "userPods": now.len(),
-            "restartedUserPods": restarted,
-        });
-        record(&result.to_string());
-        let version = cluster.kubectl(&["get", "--raw", "/version"]);
-        assert!(version.contains(&format!("v{minor}.")), "{version}");
-        let nodes =
-            cluster.kubectl(&["get", "nodes", "-o", "jsonpath={.items[*].status.nodeInfo.kubeletVersion}"]);
-        assert!(nodes.split(' ').all(|kubelet| kubelet.starts_with(&format!("v{minor}."))), "{nodes}");
-        cluster.kubectl(&["get", "configmap", "kept"]);
-        web::deploy(cluster);
+    let mut restarted = 0;
+    for (from, to) in [("1.35", "1.36"), ("1.36", "1.37")] {
+        cluster.write_config(&cluster.read_config().replace(from, to));
+        cluster.expect(0, &["upgrade", "rehearse", "--config", cluster.config()], &["reads all"]);
+        restarted += change_version(cluster, &["upgrade", "--config", cluster.config()], [from, to]);
     }
+    restarted + change_version(cluster, &["upgrade", "undo", "--yes"], ["1.37", "1.36"])
+}
+
+fn change_version(cluster: &Cluster, command: &[&str], [from, to]: [&str; 2]) -> usize {
+    let (change, before) =
+        (format!("from-{from}-to-{to}").replace('.', "-"), cluster.containers_started_in("default"));
+    without_failed_requests(cluster, &change, || eprintln!("{}", cluster.expect(0, command, &[])));
+    let version = cluster.kubectl(&["get", "--raw", "/version"]);
+    assert!(version.contains(&format!("v{to}.")), "{version}");
+    let nodes =
+        cluster.kubectl(&["get", "nodes", "-o", "jsonpath={.items[*].status.nodeInfo.kubeletVersion}"]);
+    assert!(nodes.split(' ').all(|kubelet| kubelet.starts_with(&format!("v{to}."))), "{nodes}");
+    web::deploy(cluster);
+    eventually("the name of a Service", || web::answers_by_name(cluster));
+    wait_until_healthy(cluster);
+    let now = cluster.containers_started_in("default");
+    let restarted = now.iter().filter(|(pod, started)| before.get(*pod) != Some(started)).count();
+    let pods =
+        json!({ "cluster": cluster.name, "change": change, "userPods": now.len(), "restarted": restarted });
+    record(&pods.to_string());
+    restarted
 }

@@ -128,8 +128,11 @@ async fn instance_that_stays_unready_does_not_hold_clients_forever() {
 async fn container_that_ran_before_the_agent_started_holds_clients_for_less_time() {
     let pool = pool(&[]);
     pool.add(local("old", RESTART_WINDOW));
+    assert!(pool.may_become_ready(Local), "it was not checked yet");
+    advance(FIRST_CHECK).await;
     assert!(!pool.may_become_ready(Local));
-    pool.add(local("young", ALMOST));
+    pool.add(local("young", RESTART_WINDOW.saturating_sub(FIRST_CHECK + SECOND)));
+    advance(FIRST_CHECK).await;
     assert!(pool.may_become_ready(Local));
     advance(SECOND).await;
     assert!(!pool.may_become_ready(Local));

@@ -50,6 +50,8 @@ async fn silent_client_is_closed_after_the_server_hung_up() {
     pool.set_ready("a", None);
     let picked = pool.pick(TrafficPolicy::Cluster).unwrap();
     drop(instance);
-    let ended = timeout(Duration::from_mins(1), relay::run(&client, &server, picked)).await;
+    let ended =
+        timeout(Duration::from_mins(1), relay::run(&client, &server, picked, &mut relay::Unsent::default()))
+            .await;
     assert!(ended.expect("it does not end").is_err());
 }

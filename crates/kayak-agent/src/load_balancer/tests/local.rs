@@ -187,3 +187,37 @@ async fn large_transfer_arrives_whole_after_the_client_ended_its_side() {
     let start = "echo\n".len();
     assert!(received[start..] == expected[..], "{} bytes came", received.len());
 }
+
+#[tokio::test]
+async fn next_agent_continues_connections_without_losing_a_byte() {
+    let mut lb = LoadBalancer::new(17090).await;
+    let instance = lb.start("only", 200).await;
+    lb.running(&[&instance]);
+    // More descriptors than one message holds.
+    let mut idle = Vec::new();
+    for _ in 0..130 {
+        idle.push(lb.connect().await.1);
+    }
+    // This client does not read, so all buffers fill up, and the relay holds bytes in both directions.
+    let mut stalled = lb.connect().await.1.into_inner();
+    let (block, mut sent) = ((0..=250).cycle().take(100_000).collect::<Vec<u8>>(), Vec::new());
+    while let Ok(count) = timeout(Duration::from_millis(200), stalled.write(&block)).await {
+        sent.extend_from_slice(&block[..count.unwrap()]);
+    }
+
+    let socket = lb.handover.send().await.unwrap();
+    lb.tasks.shutdown().await;
+    TcpStream::connect(lb.local).await.expect("the port stays open without an agent");
+    (lb.handover, lb.pool) = (Handover::receive(socket).unwrap().unwrap(), Pool::new());
+    lb.start_frontends();
+    lb.running(&[&instance]);
+
+    for lines in &mut idle {
+        assert!(echoes(lines).await);
+    }
+    let mut received = vec![0; sent.len()];
+    let all = tokio::io::AsyncReadExt::read_exact(&mut stalled, &mut received);
+    timeout(Duration::from_secs(20), all).await.unwrap().unwrap();
+    assert!(received == sent);
+    assert_eq!(lb.connect().await.0, "only");
+}

@@ -142,6 +142,7 @@ struct LoadBalancer {
     port: u16,
     pool: Pool,
     limits: Limits,
+    handover: Handover,
     instances: watch::Sender<Instances>,
     peers: watch::Sender<Peers>,
     ca: PathBuf,
@@ -165,6 +166,7 @@ impl LoadBalancer {
             cluster: SocketAddr::from((address, port + 1000)),
             port,
             pool: Pool::new(),
+            handover: Handover::default(),
             limits: Limits::new(24_000, &StatusStore::new()),
             instances: watch::Sender::new(Instances::new()),
             peers: watch::Sender::new(Peers::new()),
@@ -191,7 +193,8 @@ impl LoadBalancer {
         let (pool, instances, peers) =
             (self.pool.clone(), self.instances.subscribe(), self.peers.subscribe());
         let status_store = StatusStore::new();
-        serve(&frontend, pool, instances, peers, &self.limits, &status_store, &mut self.tasks).unwrap();
+        let clients = Clients { limits: self.limits.clone(), handover: self.handover.clone() };
+        serve(&frontend, pool, instances, peers, &clients, &status_store, &mut self.tasks).unwrap();
     }
 
     async fn start(&self, uid: &str, answer: u16) -> Process {

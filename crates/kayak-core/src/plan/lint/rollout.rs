@@ -70,7 +70,9 @@ pub(super) fn versions(plan: &Plan, seen: &Observed) -> Vec<Violation> {
     let is_api_server = |check: &Check| matches!(check, Check::RolledOut(id) if id.name == KUBE_APISERVER);
     let before = plan.phases.iter().take_while(|phase| !phase.gate.iter().any(is_api_server));
     let early = before.flat_map(|phase| &phase.steps).filter_map(|step| match step {
-        Step::StartNode(node) => Some(Violation::NewKubelet { node: node.clone(), version: to.clone() }),
+        Step::StartNode(node) | Step::UpdateNode(node) | Step::UpdateJoined { node, .. } => {
+            Some(Violation::NewKubelet { node: node.clone(), version: to.clone() })
+        }
         _ => None,
     });
     early.collect()

@@ -31,10 +31,10 @@ struct ClusterRecord {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct NodeRecord {
-    spec: NodeSpec,
+pub(super) struct NodeRecord {
+    pub(super) spec: NodeSpec,
     /// The directory name of the unpacked image.
-    root: String,
+    pub(super) root: String,
 }
 
 impl Local {
@@ -138,7 +138,7 @@ impl Local {
         image::record(&self.paths.node_record(&spec.id), &NodeRecord { spec: spec.clone(), root })
     }
 
-    async fn provide(
+    pub(super) async fn provide(
         &self,
         cluster: &str,
         image: &str,

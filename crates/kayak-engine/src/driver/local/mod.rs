@@ -19,6 +19,7 @@ pub(crate) mod network;
 pub(crate) mod oci;
 mod orphan;
 pub(crate) mod paths;
+mod programs;
 pub(crate) mod settings;
 mod store;
 
@@ -217,6 +218,10 @@ impl Driver for Local {
         let name = &node.id.name;
         self.create_node(node).await.map_err(failed("create node", name))?;
         self.provide_images(&node.id).await.map_err(failed("copy the images to node", name))
+    }
+
+    async fn update(&self, node: &NodeSpec) -> Result<(), DriverError> {
+        self.update_node(node).await.map_err(failed("replace the programs of node", &node.id.name))
     }
 
     async fn start(&self, node: &NodeId) -> Result<(), DriverError> {

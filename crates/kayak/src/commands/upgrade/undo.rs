@@ -55,7 +55,8 @@ pub fn run(cx: &Context, args: &UndoArgs) -> Result<ExitCode, CommandError> {
     command
         .args(["--cluster", &name, "--output", cx.output_name(), "start", "--assets"])
         .arg(previous.assets());
-    if !command.status()?.success() {
+    // A run that begins without an API does not see the machines that joined.
+    if !command.status()?.success() || (before.config.join && !command.status()?.success()) {
         return Err(CommandError::failed("the former kayak did not finish")
             .hint("run `kayak upgrade undo` again to continue, or `kayak upgrade` to go forward again"));
     }

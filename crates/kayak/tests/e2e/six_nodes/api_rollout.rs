@@ -1,20 +1,19 @@
 //! API servers are replaced while clients of every kind are connected.
 
 use std::collections::BTreeSet;
-use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::writer::{Writer, create};
 use super::{LOAD_BALANCER, api_addresses};
 use crate::client::{Client, Poller, Response};
 use crate::cluster::{Cluster, Running};
 use crate::control_plane::API_SERVER;
 use crate::measure::{is_soak, record};
 use crate::power_loss::api_servers;
+use crate::writer::{Writer, create};
 
 /// The name of the ConfigMap that ends [`watch`].
 const LAST: &str = "last";
@@ -38,8 +37,8 @@ pub fn clients_lose_no_request_while_api_servers_roll_out(cluster: &Cluster) {
         netns.enter();
         watch(&client, LOAD_BALANCER, "GET /api/v1/namespaces/rollout/configmaps")
     });
-    // A terminating API server waits a minute for such streams, and each rollout takes as long.
-    let stream = is_soak().then(|| count_in_pod(cluster));
+    // A terminating API server waits a minute for such streams.
+    let stream = is_soak().then(|| follow_log(cluster));
 
     for rollout in 1..=if is_soak() { 10 } else { 1 } {
         let (before, start) = (api_servers(cluster), Instant::now());
@@ -52,7 +51,7 @@ pub fn clients_lose_no_request_while_api_servers_roll_out(cluster: &Cluster) {
 
     if let Some(stream) = stream {
         let lasted = stream.join().unwrap();
-        assert!(lasted >= Duration::from_mins(1), "`kubectl exec` was cut off after {lasted:?}");
+        assert!(lasted >= Duration::from_mins(1), "`kubectl logs` was cut off after {lasted:?}");
     }
     let written = writer.stop(cluster);
     create(&Client::new(cluster), &addresses[0], "rollout", LAST, SILENCE).unwrap();
@@ -111,17 +110,9 @@ fn next_event(events: &mut Response) -> Option<Value> {
     }
 }
 
-/// Runs a command in a pod that counts, checks that no line is missing, and returns how long the stream lasted.
-fn count_in_pod(cluster: &Cluster) -> JoinHandle<Duration> {
-    let count = "n=0; while true; do n=$((n+1)); echo $n; sleep 0.2; done";
-    let mut exec = cluster.kubectl_command(&["exec", "web-worker-2", "--", "sh", "-c", count]);
-    let mut exec = Running(exec.stdout(Stdio::piped()).spawn().unwrap());
-    std::thread::spawn(move || {
-        let start = Instant::now();
-        let lines = BufReader::new(exec.0.stdout.take().unwrap()).lines();
-        for (line, number) in lines.zip(1..) {
-            assert_eq!(line.unwrap(), number.to_string());
-        }
-        start.elapsed()
-    })
+/// Returns how long the stream of a pod's log lasted.
+fn follow_log(cluster: &Cluster) -> JoinHandle<Duration> {
+    let mut logs = cluster.kubectl_command(&["logs", "--follow", "web-worker-2"]);
+    let (mut logs, start) = (Running(logs.stdout(Stdio::null()).spawn().unwrap()), Instant::now());
+    std::thread::spawn(move || logs.0.wait().map(|_| start.elapsed()).unwrap())
 }

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Signal, kill_process};
 
-use super::writer::{create, while_writing};
 use super::{
     CONTROLLERS, LOAD_BALANCER, READS_RESUME, VIP, api_addresses, leader, other_controllers,
     wait_until_complete,
@@ -15,6 +14,7 @@ use crate::cluster::{Cluster, eventually, succeed};
 use crate::drill::drill;
 use crate::measure::{assert_within, is_soak, record};
 use crate::web;
+use crate::writer::{create, while_writing};
 
 /// How long a link is down or a process hangs.
 fn fault_duration() -> Duration {

@@ -39,3 +39,15 @@ pub fn clients_are_answered_while_every_part_gets_new_settings(cluster: &Cluster
     let seen = client.stop();
     assert!(seen.gap < READS_RESUME, "no answer for {:?}: {:?}", seen.gap, seen.failures);
 }
+
+/// The last scenario of its stage: the others know the addresses.
+pub fn all_nodes_get_new_addresses(cluster: &Cluster) {
+    cluster.kubectl(&["create", "configmap", "moved"]);
+    cluster.write_config(&cluster.read_config().replace("10.253.", "10.252."));
+    cluster.expect(2, &["up", "--config", cluster.config()], &["kayak stop"]);
+    cluster.kayak(&["stop"]);
+    cluster.up();
+    cluster.kubectl(&["get", "configmap", "moved"]);
+    cluster.wait_for(&["get", "nodes", "-o", "wide"], |nodes| !nodes.contains("10.253."));
+    crate::status::wait_until_healthy(cluster);
+}

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use super::api_addresses;
-use crate::client::Client;
+use serde_json::json;
+
+use crate::client::{Client, Poller};
 use crate::cluster::{Cluster, eventually};
-use crate::measure::assert_within;
+use crate::measure::{assert_within, record};
+use crate::six_nodes::api_addresses;
 
 /// How long a request may take before the writer tries the next controller.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,8 +34,13 @@ pub struct Writer {
 impl Writer {
     /// Creates the namespace, and writes to all controllers in turn.
     pub fn start(cluster: &Cluster, namespace: &str) -> Self {
+        Self::at(cluster, namespace, api_addresses(cluster), TIMEOUT)
+    }
+
+    /// The same with other addresses, and another limit for each request.
+    pub fn at(cluster: &Cluster, namespace: &str, addresses: Vec<String>, timeout: Duration) -> Self {
         cluster.kubectl(&["create", "namespace", namespace]);
-        let (client, addresses) = (Client::new(cluster), api_addresses(cluster));
+        let client = Client::new(cluster);
         let (running, into) = (Arc::new(()), namespace.to_owned());
         let running_here = Arc::downgrade(&running);
         let thread = std::thread::spawn(move || {
@@ -44,7 +51,7 @@ impl Writer {
                     break;
                 }
                 let name = format!("n-{number:06}");
-                match create(&client, address, &into, &name, TIMEOUT) {
+                match create(&client, address, &into, &name, timeout) {
                     Ok(()) => {
                         written.acknowledged.push((Instant::now(), name));
                         number += 1;
@@ -97,6 +104,27 @@ pub fn create(
         201 | 409 => Ok(()),
         status => Err(format!("{status} {}", response.body().unwrap_or_default())),
     }
+}
+
+/// Runs `change` while one client reads and another writes. Records what they saw; no request may fail.
+pub fn without_failed_requests(cluster: &Cluster, namespace: &str, change: impl FnOnce()) {
+    let address = cluster.api();
+    let writer = Writer::at(cluster, namespace, vec![address.clone()], Duration::from_secs(20));
+    let (reader, start) = (Poller::start(cluster, None, &address), Instant::now());
+    change();
+    let (seconds, read, written) = (start.elapsed().as_secs(), reader.stop(), writer.stop(cluster));
+    let result = json!({
+        "cluster": cluster.name,
+        "change": namespace,
+        "seconds": seconds,
+        "reads": read.requests,
+        "writes": written.acknowledged.len(),
+        "failedRequests": read.failures.len() + written.failures.len(),
+        "longestSecondsWithoutAnswer": read.gap.as_secs_f64(),
+    });
+    record(&result.to_string());
+    read.assert_no_failures(namespace);
+    assert!(written.failures.is_empty(), "{namespace}: {:?}", written.failures);
 }
 
 /// Writes while `fault` runs, which returns when the fault began. Checks how long no write succeeded.

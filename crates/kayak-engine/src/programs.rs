@@ -1,0 +1,93 @@
+//! Compares the programs of nodes with the desired ones.
+
+use std::sync::LazyLock;
+
+use kayak_core::config::ControllerLabel;
+use kayak_core::format::AGENT;
+use kayak_core::names::{AGENT_DIGEST, UPDATE_FROM};
+use kayak_core::object::digest;
+use kayak_core::plan::Update;
+use serde_json::Value;
+
+use crate::rollout::{Verdict, ready};
+
+/// In Go's spelling.
+const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+
+/// The SHA-256 digest of this kayak, which is the desired agent. Without it, agents count as up to date.
+pub(crate) static OWN_DIGEST: LazyLock<Option<String>> = LazyLock::new(|| {
+    let program = fs_err::read("/proc/self/exe").inspect_err(|error| tracing::warn!("{error}"));
+    program.ok().map(|program| digest(&program))
+});
+
+/// Returns what a Node object shows to be outdated. Only the agents of joined machines report their digest there.
+fn update(node: &Value, kubernetes: &str) -> Option<Update> {
+    if node["status"]["nodeInfo"]["kubeletVersion"] != kubernetes {
+        return Some(Update::All);
+    }
+    let annotations = &node["metadata"]["annotations"];
+    let Some(digest) = annotations[AGENT_DIGEST].as_str()?.strip_prefix(&format!("{AGENT}-")) else {
+        return Some(Update::All);
+    };
+    (digest != OWN_DIGEST.as_deref()? || annotations[UPDATE_FROM].is_string()).then_some(Update::Agent)
+}
+
+pub(crate) fn updated(node: Option<&Value>, kubernetes: &str) -> Verdict {
+    match node.map_or(Some(Update::All), |node| update(node, kubernetes)) {
+        None => Verdict::Holds,
+        Some(_) => {
+            Verdict::NotYet("it reports its former ones; `kayak status` on its machine shows more".into())
+        }
+    }
+}
+
+/// Lists the nodes of joined machines that are Ready and can run this machine's programs, controllers first.
+pub(crate) fn of_joined(
+    nodes: &[Value],
+    kubernetes: &str,
+    label: &ControllerLabel,
+) -> Vec<(String, Option<Update>)> {
+    let can_be_updated = |node: &&Value| {
+        let agent = node["metadata"]["annotations"][AGENT_DIGEST].as_str();
+        // A bad update has to stop at the node that it broke, and be undone there.
+        agent.is_some_and(|agent| agent.is_empty() || ready(Some(node)) == Verdict::Holds)
+            && node["status"]["nodeInfo"]["architecture"] == ARCHITECTURE
+    };
+    let mut joined: Vec<_> = nodes.iter().filter(can_be_updated).collect();
+    joined.sort_by_key(|node| node["metadata"]["labels"][&label.name] != label.value.as_str());
+    let seen = |node: &Value| Some((node["metadata"]["name"].as_str()?.to_owned(), update(node, kubernetes)));
+    joined.into_iter().filter_map(seen).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn joined_nodes_are_updated_if_they_can_be_controllers_first() {
+        let label = ControllerLabel::default();
+        let node = |name: &str, field: &str, value: Value| {
+            let mut node = json!({
+                "metadata": { "name": name, "labels": {}, "annotations": { AGENT_DIGEST: format!("{AGENT}-{}", OWN_DIGEST.as_ref().unwrap()) } },
+                "status": {
+                    "nodeInfo": { "architecture": ARCHITECTURE, "kubeletVersion": "v2" },
+                    "conditions": [{ "type": "Ready", "status": "True" }],
+                },
+            });
+            *node.pointer_mut(field).unwrap() = value;
+            node
+        };
+        let nodes = [
+            node("agent", "/metadata/annotations", json!({ AGENT_DIGEST: format!("{AGENT}-other") })),
+            node("kubelet", "/status/nodeInfo/kubeletVersion", json!("v1")),
+            node("too-old", "/metadata/annotations", json!({})),
+            node("off", "/status/conditions/0/status", json!("Unknown")),
+            node("foreign", "/status/nodeInfo/architecture", json!("s390x")),
+            node("controller", "/metadata/labels", json!({ &label.name: label.value })),
+        ];
+        let expected = [("controller", None), ("agent", Some(Update::Agent)), ("kubelet", Some(Update::All))];
+        assert_eq!(of_joined(&nodes, "v2", &label), expected.map(|(name, update)| (name.to_owned(), update)));
+    }
+}
