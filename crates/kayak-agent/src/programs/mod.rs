@@ -91,7 +91,11 @@ fn unpack(archive: impl Read, root: &Path, staged: &mut Vec<PathBuf>) -> io::Res
         let mut file = File::create(files::temporary_path(&path))?;
         staged.push(path);
         file.set_permissions(Permissions::from_mode(0o755))?;
-        io::copy(content, &mut file)
+        // In portions: while the disk writes a whole program, etcd's writes wait for seconds.
+        while io::copy(&mut content.take(4 << 20), &mut file)? > 0 {
+            file.sync_data()?;
+        }
+        file.metadata().map(|written| written.len())
     };
     let mut is_complete = false;
     for entry in tar::Archive::new(archive).entries()? {

@@ -1,6 +1,7 @@
 //! Replaces the programs of a running node.
 
-use std::io::{self, Seek as _};
+use std::io::{self, ErrorKind, PipeWriter};
+use std::os::fd::OwnedFd;
 
 use camino::Utf8Path;
 use kayak_core::paths::{BINARY, PROGRAM_DIRS};
@@ -27,20 +28,27 @@ impl Local {
         record.spec.agent_digest = None;
         image::record(&path, &record)?;
 
-        let mut archive =
-            tokio::fs::File::from_std(archive(image.as_deref(), &self.kayak, &self.paths.node(id))?);
+        let ((reader, writer), kayak) = (io::pipe()?, self.kayak.clone());
+        let packed = tokio::task::spawn_blocking(move || pack(image.as_deref(), &kayak, writer));
+        let mut archive = tokio::fs::File::from_std(OwnedFd::from(reader).into());
         let mut stderr = Vec::new();
         let io = ExecIo::Streams { stdin: &mut archive, stdout: &mut tokio::io::sink(), stderr: &mut stderr };
-        if self.exec_in_node(id, &[BINARY, "update-programs"].map(str::to_owned), io).await? != 0 {
+        let code = self.exec_in_node(id, &[BINARY, "update-programs"].map(str::to_owned), io).await?;
+        drop(archive);
+        // A node that stops reading reports the reason itself.
+        packed
+            .await?
+            .or_else(|error| if error.kind() == ErrorKind::BrokenPipe { Ok(()) } else { Err(error) })?;
+        if code != 0 {
             return Err(command::tail(&stderr).into());
         }
         Ok(image::record(&path, &NodeRecord { spec: spec.clone(), root })?)
     }
 }
 
-/// Packs the programs of an unpacked image, then kayak, into a file without a name in `scratch`.
-fn archive(image: Option<&Utf8Path>, kayak: &Utf8Path, scratch: &Utf8Path) -> io::Result<std::fs::File> {
-    let mut tar = tar::Builder::new(tempfile::tempfile_in(scratch)?);
+/// Packs the programs of an unpacked image, then kayak.
+fn pack(image: Option<&Utf8Path>, kayak: &Utf8Path, to: PipeWriter) -> io::Result<()> {
+    let mut tar = tar::Builder::new(to);
     tar.sparse(false);
     if let Some(image) = image {
         for directory in PROGRAM_DIRS.map(|directory| directory.trim_start_matches('/')) {
@@ -48,7 +56,5 @@ fn archive(image: Option<&Utf8Path>, kayak: &Utf8Path, scratch: &Utf8Path) -> io
         }
     }
     tar.append_path_with_name(kayak, BINARY.trim_start_matches('/'))?;
-    let mut file = tar.into_inner()?;
-    file.rewind()?;
-    Ok(file)
+    tar.finish()
 }
