@@ -19,6 +19,8 @@ const LOCAL_WINDOW: Duration = Duration::from_secs(1);
 /// How long clients are held for a backend that was not checked yet.
 const FIRST_CHECK: Duration = Duration::from_secs(2);
 
+const UNCHECKED: &str = "it was not checked yet";
+
 /// The backends that the clients of a frontend get. The names are those of a Service's `internalTrafficPolicy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TrafficPolicy {
@@ -65,7 +67,7 @@ impl Backend {
             address,
             pod: String::new(),
             node: None,
-            reason: Some("it was not checked yet".into()),
+            reason: Some(UNCHECKED.into()),
             hold_until: Instant::now() + hold,
             connections: Arc::default(),
             close: watch::Sender::new(()),
@@ -143,7 +145,9 @@ impl State {
     /// Whether another controller is ready, and no instance of this node.
     fn is_only_remote_ready(&self) -> bool {
         let ready = |local| self.backends.iter().any(|it| it.is_ready() && it.is_local() == local);
-        self.is_listed && ready(false) && !ready(true)
+        // A new agent may get the answer of another controller first.
+        let is_unknown = |it: &Backend| it.is_local() && it.reason.as_deref() == Some(UNCHECKED);
+        self.is_listed && ready(false) && !ready(true) && !self.backends.iter().any(is_unknown)
     }
 
     /// Whether the kubelet is about to start a checkpoint.

@@ -209,3 +209,14 @@ async fn unready_instances_hold_no_clients_until_the_checkpoint_runs() {
     pool.set_checkpoint(false);
     assert!(pool.may_become_ready(Cluster));
 }
+
+#[tokio::test(start_paused = true)]
+async fn new_agent_holds_clients_until_it_has_checked_its_own_instance() {
+    let pool = pool(&[]);
+    pool.add(local("old", RESTART_WINDOW));
+    pool.add(Backend::remote("other", "192.0.2.1:6443".parse().unwrap()));
+    pool.set_ready("192.0.2.1:6443", None);
+    assert!(pool.may_become_ready(Local));
+    pool.set_ready("old", Some("it fails"));
+    assert!(!pool.may_become_ready(Local));
+}
