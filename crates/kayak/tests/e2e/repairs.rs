@@ -145,4 +145,6 @@ pub fn deleted_node_is_registered_again(cluster: &Cluster) {
     assert_new_pods_run(cluster, Instant::now(), "the Node deleted");
     cluster.expect(0, &["recover", "--yes"], &["has no label", "(`kayak up` fixes it)"]);
     assert_repaired(cluster);
+    // The kubelet rejected the pods that need the label. Their controllers have replaced them, but keep them.
+    cluster.kube_system(&["delete", "pods", "--field-selector=status.phase=Failed"]);
 }
