@@ -3,6 +3,8 @@
 
 use std::time::{Duration, Instant};
 
+use kayak_core::checkpoint::is_checkpoint;
+
 use crate::checkpoints;
 use crate::cluster::{Cluster, FIRST, eventually, show};
 use crate::control_plane::API_SERVER;
@@ -143,6 +145,12 @@ pub fn deleted_node_is_registered_again(cluster: &Cluster) {
     cluster.wait_for(&["get", "node", FIRST, "-o", ready], |status| status == "True");
     record(&format!("the node was Ready after its object was deleted: {:.1?}", start.elapsed()));
     assert_new_pods_run(cluster, Instant::now(), "the Node deleted");
+    // There is a moment without an API, after the DaemonSet has removed its pod.
+    eventually("the API server's checkpoint", || {
+        let instances = cluster.agent_status(FIRST).frontends.remove("kube-apiserver").unwrap_or_default();
+        let serves = instances.iter().any(|it| it.ready && is_checkpoint(&it.pod));
+        if serves { Ok(()) } else { Err(format!("{instances:?}")) }
+    });
     cluster.expect(0, &["recover", "--yes"], &["has no label", "(`kayak up` fixes it)"]);
     assert_repaired(cluster);
     // The kubelet rejected the pods that need the label. Their controllers have replaced them, but keep them.

@@ -89,6 +89,13 @@ pub fn list(arguments: &Arguments, stages: impl IntoIterator<Item = Stage>) -> E
 
 /// Runs one stage after another. If nothing works in a stage, the later ones would fail for the same reason.
 pub fn run_all(arguments: &Arguments, stages: impl IntoIterator<Item = Stage>) -> ExitCode {
+    // Repeated at the end, which is often all that is kept of a log.
+    static PANICS: Mutex<Vec<String>> = Mutex::new(Vec::new());
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        PANICS.lock().unwrap().push(format!("\n{:.2000}\n", panic.to_string()));
+        print(panic);
+    }));
     let mut code = ExitCode::SUCCESS;
     for Stage { threads, trials } in stages {
         let threads = arguments.test_threads.map_or(threads, |limit| limit.min(threads));
@@ -103,5 +110,6 @@ pub fn run_all(arguments: &Arguments, stages: impl IntoIterator<Item = Stage>) -
         }
     }
     print_slowest();
+    eprint!("{}", PANICS.lock().unwrap().concat());
     code
 }
