@@ -5,4 +5,4 @@ license: LicenseRef-Debian
 packages:
   flannel: [ca-certificates, coreutils, dash, iptables, nftables]
   kubernetes: [ca-certificates, coreutils, dash, nftables]
-  node: [bash, busybox, ca-certificates, coreutils, grep, iproute2, mount, nftables, sed, util-linux]
+  node: [bash, busybox, ca-certificates, coreutils, grep, iproute2, mount, nftables, sed, tar, util-linux]

@@ -31,8 +31,9 @@ use crate::supervise::Supervisor;
 use crate::tasks::TaskGroups;
 use crate::vip::Vip;
 use crate::{
-    address, approver, certificates, checkpoint, etcd, images, leases, load_balancer, nat_exemption,
+    address, approver, backups, certificates, checkpoint, etcd, images, leases, load_balancer, nat_exemption,
     pod_network, prepare, programs, registration, remote_members, replicas, role, settings, status, vip,
+    volumes,
 };
 
 const OPEN_FILES: u64 = 65_536;
@@ -211,6 +212,7 @@ impl Agent {
 
         let with_hosts = remote_members::add_hosts(config, &controllers.borrow());
         prepare(&with_hosts, status_store).await;
+        volumes::restore(status_store).await;
         if config.controller.is_some() {
             // Before anything uses them: the machine may have been off until they expired.
             certificates::renew(status_store).await;
@@ -270,6 +272,8 @@ impl Agent {
             let Some(controller) = &config.controller else {
                 status_store.no_checkpoints();
                 status_store.etcd(None);
+                status_store.etcd_conditions(Vec::new());
+                status_store.resolved(backups::SUBJECT);
                 return;
             };
             let kubeconfig = &config.kubeconfig;
@@ -283,6 +287,7 @@ impl Agent {
             if let Some(address) = controller.images {
                 tasks.spawn(images::server::run(address, kubeconfig.clone(), status_store.clone()));
             }
+            tasks.spawn(backups::run(status_store.clone()));
             tasks.spawn(approver::run(kubeconfig.clone(), controller.clone(), status_store.clone()));
             tasks.spawn(leases::run(kubeconfig.clone(), config.name.clone(), status_store.clone()));
             if let Some(reserve) = controller.reserve.clone() {

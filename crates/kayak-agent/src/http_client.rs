@@ -18,8 +18,8 @@ use tokio::time::timeout;
 
 use crate::tls::{TlsClient, TlsError};
 
-/// The verbose answer of an API server has some kilobytes.
-const BODY_LIMIT: usize = 256 << 10;
+/// etcd's metrics have about 200 kB.
+const BODY_LIMIT: usize = 1 << 20;
 /// A download fails if nothing arrives for this time.
 const STALLED: Duration = Duration::from_secs(30);
 

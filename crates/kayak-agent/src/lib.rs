@@ -4,6 +4,7 @@ mod address;
 pub mod agent;
 mod api_address;
 mod approver;
+mod backups;
 mod certificates;
 mod checkpoint;
 mod cluster;
@@ -48,6 +49,7 @@ mod tail;
 mod tasks;
 mod tls;
 mod vip;
+pub mod volumes;
 mod wait;
 
 #[cfg(fuzzing)]

@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use fs_err as fs;
 use ipnet::IpNet;
-use kayak_core::node::{CheckpointStatus, InstanceStatus, MemberStatus, Status, UnitStatus, UserPodStatus};
+use kayak_core::node::{
+    CheckpointStatus, EtcdCondition, InstanceStatus, MemberStatus, Status, UnitStatus, UserPodStatus,
+};
 use kayak_core::paths::STATUS_SOCKET;
 use rustix::net::sockopt::socket_peercred;
 use rustix::process::Pid;
@@ -148,6 +150,10 @@ impl StatusStore {
             }
             state.status.etcd = member;
         });
+    }
+
+    pub(crate) fn etcd_conditions(&self, conditions: Vec<EtcdCondition>) {
+        self.change(|state| state.status.etcd_conditions = conditions);
     }
 
     pub(crate) fn vip(&self, address: Option<IpAddr>) {

@@ -101,15 +101,11 @@ impl Assets {
         keys: &KeyStore,
         put: &mut impl FnMut(String, &str),
     ) -> Result<(), MissingKey> {
-        let account = keys.service_account()?;
-        put("tls/service-account.pub".into(), &account.certificate);
-        put("tls/service-account.key".into(), account.key.expose());
-        put("tls/encryption.key".into(), keys.encryption_key()?.expose());
-        for (name, known) in &keys.registries {
-            let ca = known.ca.as_ref().map(|ca| (format!("registries/{name}.crt"), ca.as_str()));
-            let password =
-                known.password.as_ref().map(|password| (format!("registries/{name}.key"), password.expose()));
-            ca.into_iter().chain(password).for_each(|(path, text)| put(path, text));
+        for (name, content) in keys.root_files()? {
+            put(format!("tls/{name}"), content.expose());
+        }
+        for (path, text) in keys.given_files() {
+            put(path, &text);
         }
         for component in component::temporary(cluster, keys)? {
             let name = component.name;

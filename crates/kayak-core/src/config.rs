@@ -11,6 +11,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 mod annotated;
+mod backup;
 mod change;
 mod check;
 mod components;
@@ -34,6 +35,7 @@ mod schema;
 mod tests;
 mod vip;
 pub use annotated::annotated;
+pub use backup::BackupSettings;
 pub use change::{EFFECTS, Effect, RefusedChange};
 pub use components::{
     Amounts, Components, DnsSettings, Environment, ExtraArgs, FlagValue, Kubelet, Overrides, ProxySettings,
@@ -87,6 +89,9 @@ pub struct Config {
     pub api: Api,
     /// Certificate authorities.
     pub pki: Pki,
+    /// Backups that the control-plane nodes make by themselves.
+    #[serde(skip_serializing_if = "is_default")]
+    pub backup: BackupSettings,
     /// Flags, environment variables and resources of single components.
     #[serde(skip_serializing_if = "is_default")]
     pub components: Components,
@@ -248,6 +253,7 @@ impl Default for Config {
             pod_security: PodSecurity::default(),
             api: Api::default(),
             pki: Pki::default(),
+            backup: BackupSettings::default(),
             components: Components::default(),
             kubelet: Kubelet::default(),
             registries: Vec::new(),
@@ -283,9 +289,10 @@ impl Config {
     /// The paths of this machine that the configuration names, each with its setting.
     pub fn machine_paths(&self) -> impl Iterator<Item = (&Utf8PathBuf, String)> {
         let nodes = self.nodes.iter().enumerate();
-        nodes.flat_map(|(at, node)| {
+        let of_nodes = nodes.flat_map(|(at, node)| {
             node.machine_paths().map(move |(path, field)| (path, format!("nodes[{at}].{field}")))
-        })
+        });
+        of_nodes.chain(self.backup.directory.iter().map(|path| (path, "backup.directory".to_owned())))
     }
 
     /// Parses and validates the text of a `cluster.yaml`. The error lists all findings.

@@ -3,9 +3,11 @@
 
 pub mod access;
 mod admission;
+pub mod adopt;
 pub mod applied;
 pub mod assets;
 pub mod audit;
+pub mod backup;
 pub mod boot;
 pub mod cause;
 pub mod chain;
@@ -17,6 +19,7 @@ pub mod config;
 pub mod dns;
 pub mod drain;
 pub mod drill;
+pub mod duration;
 pub mod fields;
 pub mod fix;
 pub mod form;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
+use crate::backup::LastBackup;
 use crate::checkpoint::reserve::Reserve;
 use crate::config::{ControllerLabel, NetworkProvider};
 use crate::object::digest;
@@ -198,6 +199,9 @@ pub struct Status {
     pub pod_cidrs: Vec<IpNet>,
     #[serde(default)]
     pub etcd: Option<MemberStatus>,
+    /// What slows the node's etcd member down.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub etcd_conditions: Vec<EtcdCondition>,
     /// Checkpoints of the control plane by component.
     #[serde(default)]
     pub checkpoints: BTreeMap<String, CheckpointStatus>,
@@ -292,6 +296,17 @@ pub struct MemberStatus {
     pub quota_used: Option<u64>,
     /// The cluster's members, for a learner as a voting member lists them. Empty if they are unknown.
     pub members: Vec<Member>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_backup: Option<LastBackup>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EtcdCondition {
+    /// `SlowDisk` or `ClockOffset`.
+    pub r#type: String,
+    /// The measured value.
+    pub milliseconds: i64,
+    pub message: String,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

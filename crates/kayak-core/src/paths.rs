@@ -68,6 +68,15 @@ pub const ETCD_MEMBERS_FILE: &str = "/etc/kubernetes/etcd/members.json";
 /// The same for controllers on other machines; the agent writes them down from the API.
 pub const ETCD_REMOTE_MEMBERS_FILE: &str = "/etc/kubernetes/etcd/told.json";
 
+/// On controllers, if backups are configured: their [`Schedule`](crate::backup::Schedule).
+pub const BACKUP_SCHEDULE: &str = "/etc/kubernetes/static/pki/backup.json";
+/// The mount of `backup.directory`.
+pub const BACKUP_DIR: &str = "/var/backups/kayak";
+/// The directories of PersistentVolumes, which a backup can contain.
+pub const VOLUMES_DIR: &str = "/var/volumes";
+/// Tar archives that the agent unpacks into [`VOLUMES_DIR`] before any pod starts.
+pub const GIVEN_VOLUMES_DIR: &str = "/var/lib/kayak/given-volumes";
+
 /// The file name of a service account's token.
 pub(crate) const TOKEN: &str = "token";
 

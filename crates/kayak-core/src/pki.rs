@@ -29,6 +29,8 @@ pub const SERVICE_ACCOUNT: &str = "service-account";
 /// The file stem of the key that encrypts Secrets in etcd.
 pub const ENCRYPTION: &str = "encryption";
 
+/// The path of [`KeyStore::s3_credentials`] in the asset directory.
+pub const S3_CREDENTIALS: &str = "auth/s3.env";
 /// The suffix of a root's successor until it signs.
 pub const NEXT: &str = ".next";
 
@@ -261,6 +263,8 @@ pub struct KeyStore {
     pub encryption_key: Option<Secret>,
     /// CAs and passwords of registries, by name.
     pub registries: BTreeMap<String, RegistryKeys>,
+    /// The content of `backup.s3CredentialsFile`.
+    pub s3_credentials: Option<Secret>,
 }
 
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -311,6 +315,38 @@ impl KeyStore {
             (name.to_owned(), Secret::new(key.to_owned()))
         };
         Ok(self.encryption_key()?.expose().lines().map(named).collect())
+    }
+
+    /// Whether the store has all CAs and shared keys.
+    pub fn has_roots(&self) -> bool {
+        self.roots().iter().all(|(_, root)| root.is_some())
+    }
+
+    /// Returns the CAs and shared keys by their file names in `tls/`.
+    pub fn root_files(&self) -> Result<BTreeMap<String, Secret>, MissingKey> {
+        let account = self.service_account()?;
+        let mut files = BTreeMap::from([
+            (format!("{SERVICE_ACCOUNT}.pub"), Secret::new(account.certificate.clone())),
+            (format!("{SERVICE_ACCOUNT}.key"), account.key.clone()),
+            (format!("{ENCRYPTION}.key"), self.encryption_key()?.clone()),
+        ]);
+        for id in Authority::ALL.map(Authority::id) {
+            files.extend(self.pair_files(id, id)?);
+        }
+        Ok(files)
+    }
+
+    /// Returns the copies of files that the configuration names, by their paths in the asset directory.
+    pub fn given_files(&self) -> BTreeMap<String, String> {
+        let text = |secret: &Option<Secret>| secret.as_ref().map(|secret| secret.expose().to_owned());
+        let registries = self.registries.iter().flat_map(|(name, known)| {
+            [
+                (format!("registries/{name}.crt"), known.ca.clone()),
+                (format!("registries/{name}.key"), text(&known.password)),
+            ]
+        });
+        let files = registries.chain([(S3_CREDENTIALS.to_owned(), text(&self.s3_credentials))]);
+        files.filter_map(|(path, text)| Some((path, text?))).collect()
     }
 
     /// Returns a CA's own certificate, without others that are trusted beside it.

@@ -13,7 +13,7 @@ pub const CONTROLLER_MANAGER_PORT: u16 = 10257;
 pub const SCHEDULER_PORT: u16 = 10259;
 pub const ETCD_CLIENT_PORT: u16 = 2379;
 pub const ETCD_PEER_PORT: u16 = 2380;
-pub(crate) const ETCD_HEALTH_PORT: u16 = 2381;
+pub const ETCD_HEALTH_PORT: u16 = 2381;
 pub const KUBELET_PORT: u16 = 10250;
 /// The kubelet's default `healthzPort`.
 pub(crate) const KUBELET_HEALTH_PORT: u16 = 10248;

@@ -46,6 +46,11 @@ impl Profile {
                 // etcd maps its database into memory, and keeps this many changes there until the next snapshot.
                 ("quota-backend-bytes", "536870912"),
                 ("snapshot-count", "2500"),
+                // A slow disk should cause no election. Higher values delay each start, and leases would expire during a failover.
+                ("heartbeat-interval", "200"),
+                ("election-timeout", "2000"),
+                // Spares flash cards. Each change is in the write-ahead log before etcd acknowledges it.
+                ("backend-batch-interval", "5s"),
             ],
             (Self::Default | Self::Home, _) => &[],
         }

@@ -10,14 +10,15 @@ use std::collections::BTreeMap;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
+use crate::backup::Schedule;
 use crate::cluster::Cluster;
-use crate::component;
 use crate::names::{
     CA_KEY, KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_SCHEDULER, SHARED_SECRETS_CONFIG_MAP,
     SHARED_SECRETS_KEY,
 };
 use crate::object::{Object, config_map, hex};
 use crate::pki::{Authority, KeyStore, MissingKey, Secret, certificates, is_leaf};
+use crate::{component, format};
 
 /// The directory of the CAs, the service accounts' key and the encryption key. The file names are those in `tls/` of
 /// the asset directory.
@@ -32,16 +33,11 @@ const NAMES: &str = "names";
 pub type SharedSecrets = BTreeMap<String, Secret>;
 
 pub fn render(cluster: &Cluster, keys: &KeyStore) -> Result<SharedSecrets, MissingKey> {
-    let account = keys.service_account()?;
-    let mut pki = SharedSecrets::from([
-        ("service-account.pub".into(), Secret::new(account.certificate.clone())),
-        ("service-account.key".into(), account.key.clone()),
-        ("encryption.key".into(), keys.encryption_key()?.clone()),
-        (NAMES.into(), Secret::new(names(cluster))),
-    ]);
-    for id in Authority::ALL.map(Authority::id) {
-        pki.extend(keys.pair_files(id, id)?);
-    }
+    let mut pki = keys.root_files()?;
+    pki.insert(NAMES.into(), Secret::new(names(cluster)));
+    // Also without backups, to replace a former schedule. Structs of strings and numbers always serialize.
+    let schedule = Schedule::of(cluster, keys).and_then(|schedule| format::write(&schedule).ok());
+    pki.insert("backup.json".into(), Secret::new(schedule.unwrap_or_default()));
     let components = component::control_plane(cluster, keys)?.into_iter().map(|it| (it.name, it.secrets));
     let directories = components.chain([(PKI, pki)]);
     let files = directories.flat_map(|(directory, files)| {

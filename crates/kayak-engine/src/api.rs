@@ -139,6 +139,15 @@ pub(crate) fn resource(api_version: &str, kind: &str) -> ApiResource {
     ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind))
 }
 
+/// `path` must have only characters of a URI.
+pub(crate) fn get_request(path: &str) -> http::Request<Vec<u8>> {
+    let mut request = http::Request::new(Vec::new());
+    if let Ok(uri) = path.parse() {
+        *request.uri_mut() = uri;
+    }
+    request
+}
+
 /// Reads an object, if it exists.
 pub async fn get(client: &kube::Client, id: &ObjectId) -> Result<Option<DynamicObject>, ApiError> {
     handle(client, id).get_opt(&id.name).await.map_err(ApiError::object("read", id))
@@ -175,8 +184,9 @@ async fn apply_one(
     let (mut object, taints) = taints::split(desired);
     if id.kind == "Node" {
         // Before the object's digest is written: an interruption in between must not look like an edit.
-        let tainted = taints::ensure(&api, &object, &taints, force, deadline).await;
-        tainted.map_err(ApiError::object("taint", &id))?;
+        while let Err(error) = taints::ensure(&api, &object, &taints, force).await {
+            retry(&id, "taint", error, deadline).await?;
+        }
     }
     let mut edits = Vec::new();
     loop {

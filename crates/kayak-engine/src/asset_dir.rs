@@ -12,7 +12,7 @@ use kayak_core::assets::{
     is_secret,
 };
 use kayak_core::cluster::Cluster;
-use kayak_core::pki::{KeyStore, Pair, RegistryKeys, Secret};
+use kayak_core::pki::{KeyStore, Pair, RegistryKeys, S3_CREDENTIALS, Secret};
 
 /// The name of every file until it is complete. It is in the top directory, where no asset or edit is expected, and always
 /// the same, so that the next run replaces it.
@@ -161,13 +161,26 @@ pub fn read_cluster(dir: &Utf8Path) -> Result<Option<Cluster>, AssetDirError> {
 
 /// Reads the keys and certificates of an asset directory; an absent one holds none.
 pub fn read_keys(dir: &Utf8Path) -> Result<KeyStore, AssetDirError> {
-    let mut texts = read_texts(&dir.join("tls"))?;
+    let credentials = dir.join(S3_CREDENTIALS);
+    Ok(KeyStore {
+        registries: read_registries(dir)?,
+        s3_credentials: credentials
+            .exists()
+            .then(|| fs::read_to_string(&credentials))
+            .transpose()?
+            .map(Secret::new),
+        ..read_tls(&dir.join("tls"))?
+    })
+}
+
+/// Reads the directory `tls` of assets, or a controller's copy of the CAs and shared keys.
+pub fn read_tls(dir: &Utf8Path) -> Result<KeyStore, AssetDirError> {
+    let mut texts = read_texts(dir)?;
     let mut take = |name: &str| texts.remove(name);
     let account = take("service-account.pub").zip(take("service-account.key"));
     let mut store = KeyStore {
         encryption_key: take("encryption.key").map(Secret::new),
         service_account: account.map(|(certificate, key)| Pair { certificate, key: Secret::new(key) }),
-        registries: read_registries(dir)?,
         ..KeyStore::default()
     };
     for (name, key) in &texts {

@@ -9,12 +9,12 @@ use futures::Stream;
 use ipnet::IpNet;
 use kayak_core::assets::{Assets, AssetsError};
 use kayak_core::chain::chain;
-use kayak_core::cluster::{Cluster, NODE_CA_BUNDLE, Node};
+use kayak_core::cluster::{Cluster, NODE_CA_BUNDLE, Node, Role};
 use kayak_core::config::{NetworkMode, NodeSettings};
 use kayak_core::names::ETCD;
 use kayak_core::node::FRONTEND_HOLDS;
 use kayak_core::object::Object;
-use kayak_core::paths::{BINARY, LOG_DIR};
+use kayak_core::paths::{BACKUP_DIR, BINARY, LOG_DIR};
 use kayak_core::plan::Check;
 use kayak_core::pods::{PodRow, State};
 
@@ -76,6 +76,7 @@ impl ClusterHandle {
         let cluster = &self.assets.cluster;
         let settings = cluster.settings(node);
         let memory = settings.and_then(|settings| settings.memory.as_ref());
+        let backups = cluster.config.backup.directory.clone().filter(|_| node.role == Role::Controller);
         let network = match cluster.config.network.mode {
             NetworkMode::Host => NodeNetwork::Host,
             NetworkMode::Bridge => bridged(cluster, node),
@@ -92,6 +93,7 @@ impl ClusterHandle {
                 .unwrap_or_default()
                 .into_iter()
                 .chain(cluster.ca_bundle.as_ref().map(trusted))
+                .chain(backups.map(|host| Mount { host, node: BACKUP_DIR.into(), writable: true }))
                 .collect(),
             command: NodeSpec::init(),
         }

@@ -13,7 +13,8 @@ use kayak_core::cluster::Node;
 use kayak_core::names::{KUBE_APISERVER, TEMPORARY_PREFIX, UPDATE_FROM};
 use kayak_core::object::ObjectId;
 use kayak_core::paths::{
-    BINARY, BINARY_DIR, ETCD_BOOTSTRAP_FILE, ETCD_ORDER_FILE, ETCD_SNAPSHOT_FILE, MANIFEST_DIR,
+    BINARY, BINARY_DIR, ETCD_BOOTSTRAP_FILE, ETCD_ORDER_FILE, ETCD_SNAPSHOT_FILE, GIVEN_VOLUMES_DIR,
+    MANIFEST_DIR,
 };
 use kayak_core::plan::{Check, Phase, PhaseId, Step, node_id, temporary_mirrors};
 use kayak_core::registry::REGISTRIES_DIR;
@@ -115,14 +116,18 @@ impl Executor<'_> {
             Step::LoadImages { node, .. } => driver.load_images(&cluster.node_id(node)).await?,
             Step::PrepareNetwork => driver.prepare(&cluster.cluster_spec()).await?,
             Step::CreateNode(name) => driver.create(&cluster.node_spec(self.node(name)?)).await?,
-            Step::Bootstrap(node) => self.put_private(node, ETCD_BOOTSTRAP_FILE, Vec::new()).await?,
+            Step::Bootstrap(node) => self.put(node, ETCD_BOOTSTRAP_FILE, FileContent::private("")).await?,
             Step::Order { node, order } => {
-                self.put_private(node, ETCD_ORDER_FILE, order.word().into()).await?;
+                self.put(node, ETCD_ORDER_FILE, FileContent::private(order.word())).await?;
             }
             Step::GiveEtcdData { node, file } => {
-                let read = |source| ExecuteError::Read { path: file.clone(), source };
-                self.put_private(node, ETCD_SNAPSHOT_FILE, std::fs::read(file).map_err(read)?).await?;
+                self.put(node, ETCD_SNAPSHOT_FILE, FileContent::CopyOf(file.clone())).await?
             }
+            Step::GiveVolumes { node, file } => {
+                let path = format!("{GIVEN_VOLUMES_DIR}/{}", file.file_name().unwrap_or_default());
+                self.put(node, &path, FileContent::CopyOf(file.clone())).await?;
+            }
+            Step::ForgetNode(node) => self.delete(&[node_id(node)]).await?,
             Step::WriteFiles { node, paths } => self.write_files(node, paths).await?,
             Step::InstallKayak(node) => install_kayak(cluster, node).await?,
             Step::UpdateNode(name) => {
@@ -179,8 +184,8 @@ impl Executor<'_> {
         patched.map(drop).map_err(ApiError::object("annotate", &id))
     }
 
-    async fn put_private(&self, node: &str, path: &str, bytes: Vec<u8>) -> Result<(), ExecuteError> {
-        let file = NodeFile { path: path.into(), content: FileContent::private(bytes) };
+    async fn put(&self, node: &str, path: &str, content: FileContent) -> Result<(), ExecuteError> {
+        let file = NodeFile { path: path.into(), content };
         Ok(self.cluster.driver.put(&self.cluster.node_id(node), &[file]).await?)
     }
 

@@ -1,13 +1,15 @@
 //! Compares the programs of nodes with the desired ones.
 
+use std::io::{self, Read as _};
 use std::sync::LazyLock;
 
 use kayak_core::config::ControllerLabel;
 use kayak_core::format::AGENT;
 use kayak_core::names::{AGENT_DIGEST, UPDATE_FROM};
-use kayak_core::object::digest;
+use kayak_core::object::hex;
 use kayak_core::plan::Update;
 use serde_json::Value;
+use sha2::{Digest as _, Sha256};
 
 use crate::rollout::{Verdict, ready};
 
@@ -16,8 +18,15 @@ const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "
 
 /// The SHA-256 digest of this kayak, which is the desired agent. Without it, agents count as up to date.
 pub(crate) static OWN_DIGEST: LazyLock<Option<String>> = LazyLock::new(|| {
-    let program = fs_err::read("/proc/self/exe").inspect_err(|error| tracing::warn!("{error}"));
-    program.ok().map(|program| digest(&program))
+    let read = || {
+        let (mut program, mut digest, mut buffer) =
+            (fs_err::File::open("/proc/self/exe")?, Sha256::new(), vec![0; 64 << 10]);
+        while let count @ 1.. = program.read(&mut buffer)? {
+            digest.update(&buffer[..count]);
+        }
+        io::Result::Ok(hex(&digest.finalize()))
+    };
+    read().inspect_err(|error| tracing::warn!("{error}")).ok()
 });
 
 /// Returns what a Node object shows to be outdated. Only the agents of joined machines report their digest there.

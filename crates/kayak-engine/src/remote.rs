@@ -115,17 +115,23 @@ pub async fn remove(
         drain::drain(cluster, node, timeout, report).await?;
     }
     if controlled && lived {
-        let label = &cluster.assets.cluster.config.controller_label.name;
-        let patch = json!({ "metadata": { "labels": { label: null } } });
-        let patched = nodes.patch(node, &params(), &Patch::Merge(patch)).await;
-        patched.map_err(failed("remove the label of controllers from the node"))?;
-        wait_for_demotion(client, node, timeout).await?;
+        demote(cluster, node, timeout).await?;
     } else if controlled {
         remove_member(cluster, node, false).await.map_err(|source| needed(node, source))?;
         forget(client, CONTROLLERS_CONFIG_MAP, node).await?;
     }
     let revoked_token = delete(cluster, node).await?;
     Ok(Removed { node: node.into(), lived, controlled, revoked_token })
+}
+
+/// Removes the label of controllers from a node, and waits until its agent has left etcd.
+pub async fn demote(cluster: &ClusterHandle, node: &str, timeout: Duration) -> Result<(), RemoteError> {
+    let label = &cluster.assets.cluster.config.controller_label.name;
+    let patch = json!({ "metadata": { "labels": { label: null } } });
+    let patched =
+        Api::<Node>::all(cluster.client().clone()).patch(node, &params(), &Patch::Merge(patch)).await;
+    patched.map_err(failed("remove the label of controllers from the node"))?;
+    wait_for_demotion(cluster.client(), node, timeout).await
 }
 
 /// Removes a controller that was lost for good, after etcd has continued without it.

@@ -12,7 +12,7 @@ use kayak_core::names::{CONTAINERD, KUBELET};
 use kayak_core::plan::Fact;
 use kayak_core::upgrade::{DeprecatedApi, Running};
 
-pub use rehearsal::{Rehearsal, RehearsalError, Sandbox, rehearse};
+pub use rehearsal::{Rehearsal, rehearse};
 
 use crate::api;
 use crate::cluster::ClusterHandle;

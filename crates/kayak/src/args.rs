@@ -95,19 +95,7 @@ fn phase(name: &str) -> Result<PhaseId, String> {
 }
 
 pub fn lifetime(text: &str) -> Result<time::Duration, String> {
-    let invalid = || "a number above zero and `d`, `h`, `m` or `s`, such as `30d`".to_owned();
-    let unit = text.chars().last().ok_or_else(invalid)?;
-    let seconds = match unit {
-        'd' => 86_400,
-        'h' => 3_600,
-        'm' => 60,
-        's' => 1,
-        _ => return Err(invalid()),
-    };
-    let number: i64 = text.strip_suffix(unit).unwrap_or(text).parse().map_err(|_| invalid())?;
-    // More than 1000 years would overflow the date.
-    let total = number.checked_mul(seconds).filter(|total| (1..=86_400 * 365_000).contains(total));
-    total.map(time::Duration::seconds).ok_or_else(invalid)
+    Ok(time::Duration::seconds(kayak_core::duration::seconds(text)?))
 }
 
 #[cfg(test)]

@@ -50,6 +50,11 @@ enum Command {
     Stop,
     Resume(commands::resume::ResumeArgs),
     Recover(commands::recover::RecoverArgs),
+    Backup(commands::backup::BackupArgs),
+    Restore(commands::restore::RestoreArgs),
+    /// Inspect and maintain etcd, and import the data of another one
+    #[command(subcommand)]
+    Etcd(commands::etcd::EtcdCommand),
     Enable(commands::enable::EnableArgs),
     /// Do not start the cluster at boot any more; a running cluster keeps running
     Disable,
@@ -129,6 +134,9 @@ impl Cli {
             Command::Stop => commands::stop::run(&cx),
             Command::Resume(args) => commands::resume::run(&cx, &args),
             Command::Recover(args) => commands::recover::run(&cx, &args),
+            Command::Backup(args) => commands::backup::run(&cx, &args),
+            Command::Restore(args) => commands::restore::run(&cx, &args),
+            Command::Etcd(command) => commands::etcd::run(&cx, &command),
             Command::Enable(args) => commands::enable::run(&cx, &args),
             Command::Disable => commands::disable::run(&cx),
             Command::Preflight(args) => commands::preflight::run(&cx, &args),
@@ -178,7 +186,7 @@ fn subcommands(matches: &ArgMatches) -> Vec<&str> {
 pub fn without_json(words: &str) -> Option<&'static str> {
     Some(match words {
         "kubectl" => "add `-o json` after the kubectl command instead",
-        "node logs" | "node shell" => "it prints the output of other programs",
+        "etcd ctl" | "node logs" | "node shell" => "it prints the output of other programs",
         "config init" => "it prints a YAML file with comments",
         "completions" => "it prints a shell script",
         "man" => "it prints a manual page",

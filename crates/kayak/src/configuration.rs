@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use camino::{Utf8Path, Utf8PathBuf};
+use kayak_backup::{Recipients, Store};
 use kayak_core::access::configuration;
 use kayak_core::assets::{Assets, CLUSTER_FILE, Edited};
-use kayak_core::cluster::Cluster;
-use kayak_core::config::{CaFiles, Config, Counts, RegistrySettings};
-use kayak_core::pki::{Authority, Pair, RegistryKeys, Secret};
+use kayak_core::cluster::{Cluster, Images};
+use kayak_core::config::{Config, Counts, RegistrySettings};
+use kayak_core::pki::{Authority, KeyStore, Pair, RegistryKeys, Secret};
 use kayak_core::plan::Named;
 use kayak_engine::stored::{self, Stored};
 use kayak_engine::{asset_dir, keystore};
@@ -88,33 +89,78 @@ impl Configuration {
 
     /// Renders the assets with the keys of a directory, and issues missing ones. Writes nothing.
     pub async fn render(&self, cx: &Context, keys_in: &Utf8Path) -> Result<Rendering, CommandError> {
+        let images = asset_dir::read_cluster(keys_in)?.map(|cluster| cluster.images);
+        self.render_with(cx, asset_dir::read_keys(keys_in)?, images.as_ref()).await
+    }
+
+    /// `images` are those that the cluster refers to so far.
+    pub async fn render_with(
+        &self,
+        cx: &Context,
+        mut keys: KeyStore,
+        images: Option<&Images>,
+    ) -> Result<Rendering, CommandError> {
         let mut cluster = self.resolve(cx).await?;
-        let kept = asset_dir::read_cluster(keys_in)?.map(|cluster| cluster.images);
-        cluster.images = cx.images_by_digest(cluster.images, kept.as_ref());
-        let mut keys = asset_dir::read_keys(keys_in)?;
+        cluster.images = cx.images_by_digest(cluster.images, images);
         keys.registries = self.registries(&keys.registries)?;
-        let now = time::OffsetDateTime::now_utc();
-        let issued = keystore::ensure(&mut keys, &cluster, &given_cas(&self.config)?, now)?;
+        keys.s3_credentials = self.backup_credentials(&keys)?;
+        let cas = self.given_cas(&keys)?;
+        let issued = keystore::ensure(&mut keys, &cluster, &cas, time::OffsetDateTime::now_utc())?;
         Ok(Rendering { assets: Assets::render(&cluster, &keys)?, issued })
     }
 
-    /// Reads the CAs and passwords of registries. The files must only exist when the configuration is given; later, `kept`
-    /// replaces missing ones.
+    /// Reads a file that the configuration names. It must only exist when the configuration is given; later, the `kept` copy
+    /// replaces a missing one.
+    fn file(&self, path: &Utf8Path, kept: Option<&str>) -> Result<String, CommandError> {
+        kept.filter(|_| !self.given && !path.exists()).map_or_else(|| read(path), |kept| Ok(kept.into()))
+    }
+
+    fn given_cas(&self, kept: &KeyStore) -> Result<BTreeMap<Authority, Pair>, CommandError> {
+        let pki = &self.config.pki;
+        let mut pairs = BTreeMap::new();
+        for (authority, files) in [
+            (Authority::Kubernetes, &pki.kubernetes_ca),
+            (Authority::Etcd, &pki.etcd_ca),
+            (Authority::FrontProxy, &pki.front_proxy_ca),
+        ] {
+            let (Some(files), kept) = (files, kept.pairs.get(authority.id())) else { continue };
+            let certificate = self.file(&files.certificate, kept.map(|pair| pair.certificate.as_str()))?;
+            let key = Secret::new(self.file(&files.key, kept.map(|pair| pair.key.expose()))?);
+            pairs.insert(authority, Pair { certificate, key });
+        }
+        Ok(pairs)
+    }
+
+    /// Also checks the form of credentials and public keys, which would fail on the nodes only.
+    fn backup_credentials(&self, kept: &KeyStore) -> Result<Option<Secret>, CommandError> {
+        let (backup, kept) = (&self.config.backup, kept.s3_credentials.as_ref().map(Secret::expose));
+        let credentials = backup
+            .s3_credentials_file
+            .as_ref()
+            .map(|path| self.file(path, kept))
+            .transpose()?
+            .map(Secret::new);
+        if let Some(destination) = backup.destination() {
+            Recipients::public_keys(&backup.recipients)?;
+            Store::new(&destination, credentials.as_ref())?;
+        }
+        Ok(credentials)
+    }
+
+    /// Reads the CAs and passwords of registries.
     pub fn registries(
         &self,
         kept: &BTreeMap<String, RegistryKeys>,
     ) -> Result<BTreeMap<String, RegistryKeys>, CommandError> {
         let registry = |desired: &RegistrySettings| {
-            let kept = kept.get(&desired.name).filter(|_| !self.given).cloned().unwrap_or_default();
-            let text = |path: &Option<Utf8PathBuf>, kept: Option<String>| match (path, kept) {
-                (None, _) => Ok(None),
-                (Some(path), Some(kept)) if !path.exists() => Ok(Some(kept)),
-                (Some(path), _) => read(path).map(Some),
+            let kept = kept.get(&desired.name).cloned().unwrap_or_default();
+            let text = |path: &Option<Utf8PathBuf>, kept| {
+                path.as_ref().map(|path| self.file(path, kept)).transpose()
             };
-            let password = text(&desired.password_file, kept.password.map(|kept| kept.expose().to_owned()))?;
+            let password = text(&desired.password_file, kept.password.as_ref().map(Secret::expose))?;
             // Editors append a newline.
             let password = password.map(|text| Secret::new(text.trim_end_matches(['\r', '\n']).to_owned()));
-            Ok((desired.name.clone(), RegistryKeys { ca: text(&desired.ca, kept.ca)?, password }))
+            Ok((desired.name.clone(), RegistryKeys { ca: text(&desired.ca, kept.ca.as_deref())?, password }))
         };
         self.config.registries.iter().map(registry).collect()
     }
@@ -158,19 +204,4 @@ fn interrupted(place: &str) -> CommandError {
 /// Reads a file that the user named.
 pub fn read(path: &Utf8Path) -> Result<String, CommandError> {
     Ok(fs_err::read_to_string(path)?)
-}
-
-fn given_cas(config: &Config) -> Result<BTreeMap<Authority, Pair>, CommandError> {
-    let given = [
-        (Authority::Kubernetes, &config.pki.kubernetes_ca),
-        (Authority::Etcd, &config.pki.etcd_ca),
-        (Authority::FrontProxy, &config.pki.front_proxy_ca),
-    ];
-    let mut pairs = BTreeMap::new();
-    for (authority, files) in given {
-        if let Some(CaFiles { certificate, key }) = files {
-            pairs.insert(authority, Pair { certificate: read(certificate)?, key: Secret::new(read(key)?) });
-        }
-    }
-    Ok(pairs)
 }

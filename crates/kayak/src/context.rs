@@ -159,12 +159,26 @@ impl Context {
 
     /// Returns a cluster's own kubectl: it has the cluster's version, and does not depend on the cache.
     pub fn kubectl(&self, cluster: &str) -> Result<Utf8PathBuf, CommandError> {
-        let path = self.dirs.cluster(cluster).join("bin/kubectl");
+        self.program(cluster, "kubectl", |images| images.node)
+    }
+
+    /// Returns a cluster's copy of a program in one of its images.
+    pub fn program(
+        &self,
+        cluster: &str,
+        name: &str,
+        image: fn(Images) -> String,
+    ) -> Result<Utf8PathBuf, CommandError> {
+        let path = self.dirs.cluster(cluster).join("bin").join(name);
         if !path.exists() {
             let kept = asset_dir::read_cluster(&self.dirs.assets(cluster))?;
             let minor = kept.and_then(|cluster| cluster.config.kubernetes);
             let bundle = self.bundle(&Progress::new(self.output), minor.as_deref())?;
-            bundle.extract_file(&images(minor.as_deref())?.node, "/usr/local/bin/kubectl".into(), &path)?;
+            bundle.extract_file(
+                &image(images(minor.as_deref())?),
+                &Utf8Path::new("/usr/local/bin").join(name),
+                &path,
+            )?;
         }
         Ok(path)
     }

@@ -3,7 +3,10 @@
 use std::error::Error;
 use std::process::ExitCode;
 
+use kayak_agent::etcd::{AdoptError, MembersError};
+use kayak_backup::BackupError;
 use kayak_bundle::{BuildError, CatalogError};
+use kayak_core::backup::NotRestorable;
 use kayak_core::chain::{chain, messages};
 use kayak_core::cluster::ResolveError;
 use kayak_core::config::ConfigError;
@@ -118,6 +121,9 @@ fn advise(error: &(dyn Error + Send + Sync + 'static)) -> (Kind, Vec<String>) {
         );
         return (Kind::Usage, vec![hint]);
     }
+    if let Some((kind, hint)) = data(error) {
+        return (kind, vec![hint.into()]);
+    }
     if let Some(reason) = error.downcast_ref::<NotLost>() {
         return (Kind::Usage, vec![not_lost(reason).into(), "nothing was changed".into()]);
     }
@@ -224,6 +230,66 @@ fn reconcile(error: &ReconcileError) -> (Kind, Vec<String>) {
     (kind, vec![format!("{hint}; nothing was changed")])
 }
 
+/// Hints for backups and etcd.
+fn data(error: &(dyn Error + Send + Sync + 'static)) -> Option<(Kind, &'static str)> {
+    if let Some(error) = error.downcast_ref::<NotRestorable>() {
+        return Some((
+            Kind::Usage,
+            match error {
+                NotRestorable::Version { .. } => {
+                    "set `kubernetes` to the backup's minor version, and use `--config`; nothing was changed"
+                }
+                NotRestorable::Setting(_) => {
+                    "use the backup's value, which `kayak backup show` prints; nothing was changed"
+                }
+                NotRestorable::OtherCluster | NotRestorable::Key(_) => {
+                    "remove this machine's cluster with `kayak down`, or take objects with `kayak backup get`; nothing was changed"
+                }
+            },
+        ));
+    }
+    if let Some(error) = error.downcast_ref::<AdoptError>() {
+        return Some(match error {
+            AdoptError::Client(_) => {
+                (Kind::Failed, "check the address and the certificates, and run the command again")
+            }
+            AdoptError::Encrypted(_) => (
+                Kind::Usage,
+                "decrypt it there first: https://kubernetes.io/docs/tasks/administer-cluster/decrypt-data; nothing was changed",
+            ),
+            AdoptError::InUse => {
+                (Kind::Failed, "stop them, such as the former API server, and run the command again")
+            }
+            AdoptError::TooLarge(_) => {
+                (Kind::Usage, "raise `components.etcd.extraArgs.quota-backend-bytes`; nothing was changed")
+            }
+        });
+    }
+    if let Some(MembersError::NoneHealthy(_) | MembersError::Unhealthy(_)) = error.downcast_ref() {
+        return Some((Kind::Failed, "`kayak recover` finds the cause and repairs it"));
+    }
+    Some(match error.downcast_ref()? {
+        BackupError::File(_) | BackupError::S3(_) | BackupError::Encrypt(_) => return None,
+        BackupError::ReadBack(_) => (Kind::Failed, "it was removed; check the disk or the store"),
+        BackupError::NoCredentials | BackupError::Credentials(_) => (
+            Kind::Usage,
+            "write `NAME=VALUE` lines into the file of `--s3-credentials-file` or `backup.s3CredentialsFile`",
+        ),
+        BackupError::Recipient(_) => {
+            (Kind::Usage, "`kayak backup keygen FILE` creates one; nothing was changed")
+        }
+        BackupError::Damaged(_) => {
+            (Kind::Usage, "use an older backup: `kayak backup list` lists them; nothing was changed")
+        }
+        BackupError::SeveralClusters(_) => (Kind::Usage, "name one of them; nothing was changed"),
+        BackupError::Location(_)
+        | BackupError::Exists(_)
+        | BackupError::Empty(_)
+        | BackupError::WrongKey
+        | BackupError::Format(_) => (Kind::Usage, "nothing was changed"),
+    })
+}
+
 fn unsafe_plan(note: &Violation) -> &'static str {
     match note {
         Violation::LosesQuorum { .. } => "start the other controllers first: `kayak resume`",
@@ -261,7 +327,9 @@ fn not_lost(reason: &NotLost) -> &'static str {
         NotLost::OthersHaveData(_) => {
             "they would continue with their data: remove them with `kayak node remove`, and let them join again afterwards"
         }
-        NotLost::NobodyLeft => "restore a snapshot or a data directory with `--etcd-data`",
+        NotLost::NobodyLeft => {
+            "restore a backup with `kayak restore`, or a data directory with `--etcd-data`"
+        }
         NotLost::SeveralLeft(_) => {
             "name all but one: keep the one with the longest log (`kayak status`); the others then copy its data"
         }

@@ -12,6 +12,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Join machines", &["token", "join"]),
     ("Stop and start a cluster", &["stop", "resume", "enable", "disable"]),
     ("Check and repair a cluster", &["status", "audit", "certs", "support", "recover"]),
+    ("Keep the data of a cluster", &["backup", "restore", "etcd"]),
     ("Use a cluster", &["kubectl", "kubeconfig", "image", "node"]),
     ("Learn and test", &["phases", "drill", "render", "start"]),
     ("Manage kayak", &["bundle", "completions", "man"]),
@@ -22,7 +23,7 @@ Exit codes:
   0  success; with `status`: the cluster is healthy; with `audit`: no findings
   1  the command failed; the message says what was changed
   2  the command line or a file is invalid; nothing was changed
-`kubectl` and `node shell` return the exit code of the program that they run.";
+`kubectl`, `etcd ctl` and `node shell` return the exit code of the program that they run.";
 
 pub fn command() -> Command {
     let command = Cli::command();

@@ -4,12 +4,14 @@
 
 mod args;
 mod atomic_write;
+mod backup;
 mod boot;
 mod cli;
 mod commands;
 mod configuration;
 mod context;
 mod error;
+mod etcd;
 mod help;
 mod invoking_user;
 mod kubectl;

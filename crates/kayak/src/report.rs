@@ -306,6 +306,13 @@ impl Progress {
         }
     }
 
+    /// Shows what is being done, and then how long it took.
+    pub async fn step<T, E>(&self, what: &str, work: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+        let start = std::time::Instant::now();
+        self.now(what);
+        work.await.inspect(|_| self.done(what, start.elapsed().as_secs_f64()))
+    }
+
     pub fn now(&self, what: &str) {
         self.bar.set_message(what.to_owned());
     }

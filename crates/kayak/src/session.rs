@@ -175,6 +175,15 @@ pub fn require_own(cx: &Context, name: &str) -> Result<(), CommandError> {
         .hint("`kayak resume` starts this machine's node; change the cluster where it was created; nothing was changed"))
 }
 
+/// Returns the name of the chosen cluster, which must run and be this machine's own.
+pub fn running_cluster(cx: &Context) -> Result<String, CommandError> {
+    preflight::require_root()?;
+    let name = cx.cluster_name()?;
+    require_own(cx, &name)?;
+    cx.require_running(&name)?;
+    Ok(name)
+}
+
 fn joined_summary(name: &str, start: Instant) {
     let seconds = start.elapsed().as_secs_f64();
     report::note(&format!("this machine's node of cluster `{name}` is up and ready ({seconds:.1} s)"));

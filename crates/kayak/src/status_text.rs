@@ -1,18 +1,22 @@
 //! Prints a status report as text: problems first, then one table per part of the cluster.
 
+mod etcd;
+mod metrics;
+
+pub use etcd::{etcd, etcd_warnings, last_backup, megabytes, time_and_age};
+pub use metrics::metrics;
+
 use kayak_core::cluster::Role;
 use kayak_core::plan::ContainerState;
 use kayak_engine::status::{
-    BalancerReport, CertificateReport, CheckReport, ComponentReport, EtcdReport, MemberReport, NodeReport,
-    Problem, Report, ServerReport, VipReport,
+    BalancerReport, CertificateReport, CheckReport, ComponentReport, NodeReport, Problem, Report,
+    ServerReport, VipReport,
 };
 
 use crate::report::{table_lines, verdict};
 
 /// Certificates with fewer days left are reported as a problem. Usually they are renewed in the last third of their lifetime.
 const EXPIRES_SOON: i64 = 30;
-/// A database that uses a higher percentage of its quota is reported as a problem. A full one is read-only.
-const ALMOST_FULL: u64 = 80;
 
 pub fn lines(report: &Report) -> Vec<String> {
     let health = if report.healthy { "healthy" } else { "unhealthy" };
@@ -26,6 +30,7 @@ pub fn lines(report: &Report) -> Vec<String> {
         problems(report),
         nodes(&report.nodes),
         etcd(&report.etcd),
+        vec![last_backup(&report.etcd)],
         balancers(&report.balancers),
         report.vip.iter().flat_map(vip).collect(),
         components(&report.components),
@@ -39,7 +44,7 @@ pub fn lines(report: &Report) -> Vec<String> {
 pub fn problems(report: &Report) -> Vec<String> {
     let found = report.problems.iter().map(problem).chain(failed(&report.checks));
     let found = found.chain(report.nodes.iter().flat_map(node_problems));
-    found.chain(almost_full(&report.etcd)).chain(expiring(&report.certificates)).collect()
+    found.chain(etcd_warnings(&report.etcd)).chain(expiring(&report.certificates)).collect()
 }
 
 /// One cause often fails many checks, so those with the same reason share a line.
@@ -113,45 +118,6 @@ fn nodes(nodes: &[NodeReport]) -> Vec<String> {
         ]
     });
     table(["NODE", "STATE", "READY", "ROLE", "ADDRESS", "KUBELET", "CONTAINERD"], rows)
-}
-
-pub fn etcd(etcd: &EtcdReport) -> Vec<String> {
-    let rows = etcd.members.iter().map(|member| {
-        [
-            member.name.clone(),
-            or_unknown(member.id.clone()),
-            member_role(member).into(),
-            yes_or_no(member.healthy).into(),
-            or_unknown(member.raft_index.map(|index| index.to_string())),
-            or_unknown(member.lag.map(|lag| lag.to_string())),
-            or_unknown(member.db_size.map(megabytes)),
-            member.reason.clone().unwrap_or_default(),
-        ]
-    });
-    table(["ETCD", "ID", "ROLE", "HEALTHY", "RAFT INDEX", "BEHIND", "SIZE", ""], rows)
-}
-
-/// All members have the same data, so one line is enough. The check of an unhealthy member gives its reason.
-fn almost_full(etcd: &EtcdReport) -> Option<String> {
-    let healthy = etcd.members.iter().filter(|member| member.healthy == Some(true));
-    let used = healthy.filter_map(|member| member.quota_used).max().filter(|used| *used > ALMOST_FULL)?;
-    let remedy = "the cluster becomes read-only when it is full; delete objects that you do not need, or raise \
-                  `components.etcd.extraArgs.quota-backend-bytes` and run `kayak up`";
-    Some(verdict(&format!("etcd's database uses {used} % of its quota"), Some(false), Some(remedy)))
-}
-
-fn member_role(member: &MemberReport) -> &'static str {
-    match (member.leader, member.learner) {
-        (true, _) => "leader",
-        (false, Some(true)) => "learner",
-        (false, Some(false)) => "follower",
-        (false, None) => "?",
-    }
-}
-
-fn megabytes(bytes: u64) -> String {
-    let tenths = bytes / 100_000;
-    format!("{}.{} MB", tenths / 10, tenths % 10)
 }
 
 fn balancers(balancers: &[BalancerReport]) -> Vec<String> {
@@ -247,6 +213,8 @@ mod tests {
     use kayak_core::fix::Fix;
     use kayak_core::node::UserPodStatus;
     use kayak_core::plan::{Check, ContainerState};
+
+    use kayak_engine::status::{EtcdReport, MemberReport};
 
     use super::*;
 

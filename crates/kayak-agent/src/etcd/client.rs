@@ -1,5 +1,7 @@
 //! A gRPC client of one etcd member.
 
+mod keys;
+
 use std::error::Error;
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
@@ -18,14 +20,12 @@ use tonic::{Response, Status, Streaming};
 
 use self::api::alarm_request::AlarmAction;
 use self::api::cluster_client::ClusterClient;
-use self::api::kv_client::KvClient;
 use self::api::maintenance_client::MaintenanceClient;
 use self::api::{
-    AlarmRequest, AlarmType, CompactionRequest, DefragmentRequest, MemberAddRequest, MemberListRequest,
-    MemberPromoteRequest, MemberRemoveRequest, RangeRequest, RangeResponse, SnapshotRequest,
-    SnapshotResponse, StatusRequest,
+    AlarmRequest, AlarmType, DefragmentRequest, MemberAddRequest, MemberListRequest, MemberPromoteRequest,
+    MemberRemoveRequest, MoveLeaderRequest, SnapshotRequest, SnapshotResponse, StatusRequest,
 };
-pub(crate) use self::api::{Member, StatusResponse};
+pub(crate) use self::api::{KeyValue, Member, StatusResponse};
 use super::files::Controllers;
 use crate::http_client::HttpError;
 use crate::tls::{Identity, TlsClient};
@@ -59,7 +59,7 @@ pub struct Credentials {
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     #[error("`{address}` does not answer within {limit:?}")]
-    Timeout { address: SocketAddr, limit: Duration },
+    Timeout { address: String, limit: Duration },
     /// A refusal in etcd's words, or the reason why the connection failed.
     #[error("{0}")]
     Call(String),
@@ -74,21 +74,33 @@ impl From<Status> for ClientError {
 }
 
 #[derive(Clone)]
-pub(crate) struct Client {
-    address: SocketAddr,
+pub struct Client {
+    address: String,
     channel: Channel,
 }
 
 impl Client {
     /// Connects at the first call, and again after the connection broke. `server_name` is a name or an address in the
     /// member's certificate.
-    pub(crate) fn new(address: SocketAddr, server_name: &str, credentials: &Credentials) -> Self {
-        let (server_name, credentials) = (server_name.to_owned(), credentials.clone());
-        let connector =
-            tower::service_fn(move |_: Uri| connect(address, server_name.clone(), credentials.clone()));
+    pub fn new(address: SocketAddr, server_name: &str, credentials: &Credentials) -> Self {
+        Self::with_tls(address, server_name, credentials.ca.clone(), Some(credentials.identity.clone()))
+    }
+
+    /// For `http://HOST:PORT` or `unix://PATH`.
+    pub fn without_tls(url: &str) -> Result<Self, ClientError> {
+        let endpoint =
+            Endpoint::from_shared(url.to_owned()).map_err(|error| ClientError::Call(chain(&error)))?;
+        Ok(Self { address: url.into(), channel: endpoint.connect_timeout(TIMEOUT).connect_lazy() })
+    }
+
+    pub fn with_tls(address: SocketAddr, server_name: &str, ca: PathBuf, identity: Option<Identity>) -> Self {
+        let server_name = server_name.to_owned();
+        let connector = tower::service_fn(move |_: Uri| {
+            connect(address, server_name.clone(), ca.clone(), identity.clone())
+        });
         // Never resolved: the connector has the address.
         let channel = Endpoint::from_static("http://localhost").connect_with_connector_lazy(connector);
-        Self { address, channel }
+        Self { address: address.to_string(), channel }
     }
 
     /// Returns clients of the members on all controllers but `node`. Their certificates have the nodes' names.
@@ -139,18 +151,6 @@ impl Client {
         self.call(self.maintenance().status(StatusRequest {})).await
     }
 
-    /// Reads a key with the agreement of a quorum. A learner refuses.
-    pub(super) async fn read(&self, key: &str) -> Result<RangeResponse, ClientError> {
-        let range = RangeRequest { key: key.into(), count_only: true };
-        self.call(self.kv().range(range)).await
-    }
-
-    /// Drops the history before `revision`.
-    pub(super) async fn compact(&self, revision: i64) -> Result<(), ClientError> {
-        let compact = CompactionRequest { revision, physical: true };
-        self.call_within(DEFRAGMENT_TIMEOUT, self.kv().compact(compact)).await.map(drop)
-    }
-
     /// Gives free pages of the member's database back to the disk. The member does not answer meanwhile.
     pub(super) async fn defragment(&self) -> Result<(), ClientError> {
         let mut maintenance = self.maintenance();
@@ -172,8 +172,9 @@ impl Client {
         self.call(self.maintenance().snapshot(SnapshotRequest {})).await
     }
 
-    fn kv(&self) -> KvClient<Channel> {
-        KvClient::new(self.channel.clone())
+    /// Passes leadership on. This member must be the leader.
+    pub(super) async fn move_leader(&self, target_id: u64) -> Result<(), ClientError> {
+        self.call(self.maintenance().move_leader(MoveLeaderRequest { target_id })).await.map(drop)
     }
 
     fn maintenance(&self) -> MaintenanceClient<Channel> {
@@ -197,20 +198,12 @@ impl Client {
         call: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Result<T, ClientError> {
         let response = timeout(limit, call).await;
-        Ok(response.map_err(|_| ClientError::Timeout { address: self.address, limit })??.into_inner())
+        Ok(response.map_err(|_| ClientError::Timeout { address: self.address.clone(), limit })??.into_inner())
     }
 }
 
 #[cfg(test)]
 impl Client {
-    pub(super) async fn put(&self, key: &str) {
-        self.put_value(key, "value".into()).await.unwrap();
-    }
-
-    pub(super) async fn put_value(&self, key: &str, value: Vec<u8>) -> Result<(), ClientError> {
-        self.call(self.kv().put(api::PutRequest { key: key.into(), value })).await.map(drop)
-    }
-
     /// Makes etcd write to its database, which it does ten times a second otherwise.
     pub(super) async fn commit(&self) {
         self.call(self.maintenance().hash(api::HashRequest {})).await.unwrap();
@@ -220,14 +213,15 @@ impl Client {
 async fn connect(
     address: SocketAddr,
     server_name: String,
-    Credentials { ca, identity }: Credentials,
+    ca: PathBuf,
+    identity: Option<Identity>,
 ) -> Result<TokioIo<TlsStream<TcpStream>>, HttpError> {
     let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address))
         .await
         .unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()))
         .map_err(|source| HttpError::Connect { address, source })?;
     // Reads the certificates for each connection, since they are renewed.
-    let tls = TlsClient::new(&server_name, ca, Some(identity)).map_err(HttpError::Tls)?;
+    let tls = TlsClient::new(&server_name, ca, identity).map_err(HttpError::Tls)?;
     let connector = tls.connector().map_err(HttpError::Tls)?;
     let stream = connector.with_alpn(vec![b"h2".to_vec()]).connect(tls.server_name, stream).await;
     stream.map(TokioIo::new).map_err(|source| HttpError::Handshake { address, source })

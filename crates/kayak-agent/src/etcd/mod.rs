@@ -1,27 +1,31 @@
-//! The node's etcd member: how it joins a cluster, and its status after that.
+//! The node's etcd member: how it joins a cluster, its status, and the maintenance of all members.
 
+mod adopt;
 mod client;
+mod conditions;
 mod files;
 pub(crate) mod join;
+mod maintenance;
+mod members;
 mod monitor;
 mod quota;
 mod recovery;
 mod remote;
 mod remove;
 mod restart;
-mod snapshot;
 
 #[cfg(test)]
 mod real;
 
-pub(crate) use client::{Client, Member};
-pub use client::{ClientError, Credentials};
+pub use adopt::{AdoptError, Adopted, Source};
+pub(crate) use client::Member;
+pub use client::{Client, ClientError, Credentials};
 pub(crate) use files::Controllers;
 pub use files::MemberFiles;
+pub use members::{Defragmented, Members, MembersError};
 pub(crate) use monitor::LocalMember;
 pub use recovery::RecoveryError;
 pub(crate) use remote::remote;
 pub use remove::{RemoveError, may_be_removed, remove};
 pub(crate) use remove::{check_removal, leave};
 pub(crate) use restart::manifest_path;
-pub use snapshot::{SnapshotError, snapshot};

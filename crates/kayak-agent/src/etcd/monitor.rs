@@ -5,6 +5,7 @@ use std::error::Error;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use kayak_core::backup::LAST_BACKUP_KEY;
 use kayak_core::chain::chain;
 use kayak_core::component::etcd::Order;
 use kayak_core::node::{EtcdClient, Member, MemberStatus};
@@ -70,7 +71,7 @@ impl LocalMember {
                         self.promote(&status, since.elapsed()).await
                     } else {
                         learner_since = None;
-                        let id = member_id(&status);
+                        let id = status.id();
                         let earlier = if quota::is_exceeded(&status) { self.earlier() } else { Vec::new() };
                         if let Err(error) = quota.free_space(id, &status, &client, &earlier).await {
                             tracing::warn!("failed to free space in etcd's database: {error}");
@@ -124,7 +125,7 @@ impl LocalMember {
                 reasons.push("waiting for other controllers to join".into());
                 break;
             }
-            let id = member_id(status);
+            let id = status.id();
             match voter.promote(id).await {
                 Ok(()) => tracing::info!("promoted the node's etcd member {id:x} to a voter"),
                 Err(error) => reasons.push(format!("{name}: {error}")),
@@ -143,13 +144,14 @@ pub(super) async fn voter_status(status: &StatusResponse, client: &Client) -> Me
     } else if quota::is_exceeded(status) {
         Err(quota::reason(status))
     } else {
-        client.read("health").await.map(drop).map_err(|error| error.to_string())
+        client.read(LAST_BACKUP_KEY).await.map_err(|error| error.to_string())
     };
     let (members, unknown) = match client.local_members().await {
         Ok(members) => (members, None),
         Err(error) => (Vec::new(), Some(format!("its members are unknown: {error}"))),
     };
-    member_status(status, &members, health.err().or(unknown))
+    let last_backup = health.iter().flatten().find_map(|json| serde_json::from_slice(json).ok());
+    MemberStatus { last_backup, ..member_status(status, &members, health.err().or(unknown)) }
 }
 
 pub(super) fn member_status(
@@ -165,7 +167,7 @@ pub(super) fn member_status(
     MemberStatus {
         healthy: reason.is_none(),
         reason,
-        id: hex(member_id(status)),
+        id: hex(status.id()),
         learner: status.is_learner,
         leader: (status.leader != 0).then(|| hex(status.leader)),
         raft_index: status.raft_index,
@@ -173,11 +175,8 @@ pub(super) fn member_status(
         db_size: status.db_size.cast_unsigned(),
         quota_used: quota::used_percent(status),
         members: members.collect(),
+        last_backup: None,
     }
-}
-
-fn member_id(status: &StatusResponse) -> u64 {
-    status.header.map_or(0, |header| header.member_id)
 }
 
 /// The form that `etcdctl` prints.

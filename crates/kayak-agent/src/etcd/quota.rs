@@ -56,11 +56,7 @@ impl Quota {
             return Ok(());
         }
         self.last_attempt = Some(Instant::now());
-        let revision = status.header.map_or(0, |header| header.revision);
-        if let Err(error) = client.compact(revision).await {
-            // Another member's agent may have done it.
-            tracing::info!("etcd's history was not compacted: {error}");
-        }
+        client.compact(status.revision()).await?;
         client.defragment().await?;
         let after = client.status().await?;
         let (before, size) = (status.db_size, after.db_size);

@@ -2,6 +2,8 @@
 //!
 //! They need the etcd that `kayak bundle build` leaves in the cache; run them with `--ignored`.
 
+mod maintenance;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::SocketAddr;
@@ -22,7 +24,6 @@ use serde_json::json;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
-use super::snapshot::save;
 use super::{Client, Controllers, Credentials, LocalMember, MemberFiles};
 use crate::member::{self, Options};
 use crate::status::StatusStore;
@@ -54,7 +55,7 @@ async fn members_join_and_rejoin_after_losing_their_data() {
         let files = &node.options.files;
         assert!(files.joined.exists() && !files.bootstrap.exists(), "{}", node.options.name);
     }
-    nodes[0].client().put("key").await;
+    nodes[0].client().put("key", "value").await.unwrap();
 
     // One loses its data, and joins again as another member.
     nodes[1].kill().await;
@@ -65,7 +66,7 @@ async fn members_join_and_rejoin_after_losing_their_data() {
     assert!(nodes[1].has_key().await);
     // The others write the promotion to disk with the next entry only. If they were killed before, they would wait for
     // the member that lost its data.
-    nodes[0].client().put("key").await;
+    nodes[0].client().put("key", "value").await.unwrap();
 
     // The first one loses its data while the others are down, and waits for them.
     for node in &mut nodes {
@@ -90,7 +91,7 @@ async fn last_member_recovers_the_cluster_and_others_rejoin() {
     fs::write(&nodes[0].options.files.bootstrap, "").unwrap();
     nodes.iter_mut().for_each(Node::start);
     let before = all_vote(&nodes).await;
-    nodes[0].client().put("key").await;
+    nodes[0].client().put("key", "value").await.unwrap();
     // `--force-new-cluster` drops entries that are in the log only.
     nodes[0].client().commit().await;
 
@@ -107,7 +108,7 @@ async fn last_member_recovers_the_cluster_and_others_rejoin() {
     assert!(nodes[1].has_key().await && nodes[2].has_key().await);
     assert!(nodes[1].options.files.data_dir.join("before/wal").exists(), "no backup");
 
-    save(&nodes[1].client(), &nodes[0].options.files.snapshot).await.unwrap();
+    nodes[1].member().with_others().unwrap().save_snapshot(&nodes[0].options.files.snapshot).await.unwrap();
     for node in &mut nodes {
         node.kill().await;
     }
@@ -129,7 +130,7 @@ async fn member_joins_after_an_outage_and_the_first_one_is_removed() {
     fs::write(&nodes[0].options.files.bootstrap, "").unwrap();
     nodes[..3].iter_mut().for_each(Node::start);
     let before = all_vote(&nodes[..3]).await;
-    nodes[0].client().put("key").await;
+    nodes[0].client().put("key", "value").await.unwrap();
 
     nodes[2].kill().await;
     nodes[3].start();
@@ -155,29 +156,6 @@ async fn member_joins_after_an_outage_and_the_first_one_is_removed() {
     let left = all_vote(&nodes[1..]).await;
     assert!(left.is_subset(&four) && left.len() == 3, "{four:?} became {left:?}");
     assert!(nodes[3].has_key().await);
-}
-
-/// Writes versions of one object until the quota is reached: the member drops the old ones by itself.
-#[tokio::test]
-#[ignore = "needs a built bundle"]
-async fn full_database_is_freed_of_history() {
-    let root = tempfile::tempdir().unwrap();
-    let mut nodes = nodes(root.path(), 1);
-    let node = &mut nodes[0];
-    node.options.command.retain(|argument| !argument.starts_with("--quota-backend-bytes"));
-    node.options.command.push("--quota-backend-bytes=20000000".into());
-    fs::write(&node.options.files.bootstrap, "").unwrap();
-    node.start();
-    node.wait(|member| member.healthy).await;
-    let client = node.client();
-    let mut writes = 0;
-    while client.put_value("key", vec![0; 1 << 20]).await.is_ok() {
-        writes += 1;
-        assert!(writes < 100, "the quota does not work");
-    }
-    node.wait(|member| member.reason.as_ref().is_some_and(|reason| reason.contains("read-only"))).await;
-    timeout(TIMEOUT, node.wait(|member| member.healthy)).await.unwrap();
-    client.put_value("key", vec![0; 1 << 20]).await.unwrap();
 }
 
 /// Starts a member, and waits until it is the only one and its order is done.
@@ -234,7 +212,7 @@ impl Node {
     }
 
     async fn has_key(&self) -> bool {
-        self.client().read("key").await.unwrap().count == 1
+        self.client().read("key").await.unwrap().is_some()
     }
 
     /// Starts the container, and again each time it ends.

@@ -5,16 +5,20 @@
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::process::Command;
+use std::time::UNIX_EPOCH;
 
 use fs_err as fs;
 use kayak_core::component::etcd::{Order, peer_url};
+use serde_json::Value;
 
 use super::MemberFiles;
 use crate::files;
 
-/// Added to the revisions of a snapshot, so that clients do not take new revisions for ones that they saw before: a week
-/// of 1500 writes a second, as etcd's documentation advises.
-const BUMP_REVISION: u64 = 1_000_000_000;
+/// Restored data continue at a revision that follows the clock, faster than etcd can write. So it is higher than any that
+/// clients saw, even after an earlier restore.
+const REVISIONS_PER_SECOND: u64 = 100_000;
+/// Added if the clock is behind: a week of 1500 writes a second, as etcd's documentation advises.
+const FALLBACK_BUMP: u64 = 1_000_000_000;
 /// The sectors of a database. A snapshot has its SHA-256 digest behind the last one; a copied database has none.
 const SECTOR_SIZE: u64 = 512;
 const DIGEST_SIZE: u64 = 32;
@@ -27,6 +31,16 @@ pub enum RecoveryError {
     Run(#[source] io::Error),
     #[error("`etcdutl` cannot restore the snapshot: {0}")]
     Snapshot(String),
+}
+
+/// Returns the output of `etcdutl`.
+fn run(command: &mut Command) -> Result<Vec<u8>, RecoveryError> {
+    let output = command.output().map_err(RecoveryError::Run)?;
+    if output.status.success() {
+        return Ok(output.stdout);
+    }
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(RecoveryError::Snapshot(stderr.lines().last().unwrap_or_default().to_owned()))
 }
 
 impl MemberFiles {
@@ -69,23 +83,27 @@ impl MemberFiles {
         files::remove(&restored)?;
         let size = fs::metadata(&self.snapshot)?.len();
         let url = peer_url(name);
-        let mut command = Command::new(Path::new(etcd).with_file_name("etcdutl"));
+        let etcdutl = || Command::new(Path::new(etcd).with_file_name("etcdutl"));
+        let status = run(etcdutl().args(["snapshot", "status", "--write-out=json"]).arg(&self.snapshot))?;
+        let revision =
+            serde_json::from_slice::<Value>(&status).map_err(io::Error::from)?["revision"].as_u64();
+        let by_clock = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() * REVISIONS_PER_SECOND;
+        let bump = revision
+            .filter(|revision| *revision < by_clock)
+            .map_or(FALLBACK_BUMP, |revision| by_clock - revision);
+        let mut command = etcdutl();
         command.args(["snapshot", "restore"]).arg(&self.snapshot).arg("--data-dir").arg(&restored);
         command.args([
             format!("--name={name}"),
             format!("--initial-cluster={name}={url}"),
             format!("--initial-advertise-peer-urls={url}"),
-            format!("--bump-revision={BUMP_REVISION}"),
+            format!("--bump-revision={bump}"),
             "--mark-compacted".into(),
         ]);
         if size % SECTOR_SIZE != DIGEST_SIZE {
             command.arg("--skip-hash-check");
         }
-        let output = command.output().map_err(RecoveryError::Run)?;
-        if !output.status.success() {
-            let stderr = String::from_utf8_lossy(&output.stderr);
-            return Err(RecoveryError::Snapshot(stderr.lines().last().unwrap_or_default().to_owned()));
-        }
+        run(&mut command)?;
         self.back_up_data()?;
         fs::rename(restored.join("member"), self.member())?;
         files::sync_directory(&self.data_dir)?;

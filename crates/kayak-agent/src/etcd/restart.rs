@@ -78,6 +78,7 @@ impl LocalMember {
             // Not during a restart, when another member answers in this one's place.
             let changed = tokio::select! {
                 never = self.monitor(&status_store) => match never {},
+                never = self.maintain(&status_store) => match never {},
                 changed = self.changed_manifest(&status_store) => changed,
             };
             match async { self.restart(&changed?, address, &status_store).await }.await {

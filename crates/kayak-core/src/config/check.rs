@@ -30,6 +30,7 @@ pub(super) fn problems(config: &Config) -> Vec<Problem> {
     kubelet(config, &mut problems);
     nodes(config, &mut problems);
     registries::problems(config, &mut problems);
+    super::backup::problems(&config.backup, &mut problems);
     vip::problems(config, &mut problems);
     problems
 }

@@ -40,6 +40,12 @@ pub struct Recover {
     /// The data to go on with where etcd has lost its majority.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd: Option<EtcdData>,
+    /// Nodes in these data that the cluster does not have any more.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_nodes: Vec<String>,
+    /// Nodes that get volumes with these data, each with a tar archive.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<(String, Utf8PathBuf)>,
 }
 
 /// The data of a new cluster of one etcd member. All other members join it without data.

@@ -175,6 +175,9 @@ pub fn lint(plan: &Plan, seen: &Observed) -> Vec<Violation> {
                     found.push(Violation::AppliesWithoutApi);
                 }
                 Step::Delete(objects) => found.extend(deletes_desired(objects, seen)),
+                Step::ForgetNode(node) if seen.nodes.contains_key(node) => {
+                    found.push(Violation::RemovesDesired { node: node.clone() });
+                }
                 Step::RemoveMember(node) => found.extend(quorum.remove(node, step)),
                 Step::RemoveNode(node) => {
                     if !seen.stale_nodes.contains_key(node) {
@@ -197,6 +200,8 @@ pub fn lint(plan: &Plan, seen: &Observed) -> Vec<Violation> {
                 | Step::Bootstrap(_)
                 | Step::Order { .. }
                 | Step::GiveEtcdData { .. }
+                | Step::GiveVolumes { .. }
+                | Step::ForgetNode(_)
                 | Step::WriteFiles { .. } => {}
             }
         }

@@ -99,6 +99,13 @@ pub enum Step {
         node: String,
         file: Utf8PathBuf,
     },
+    /// Copies a tar archive of volumes to a stopped node.
+    GiveVolumes {
+        node: String,
+        file: Utf8PathBuf,
+    },
+    /// Deletes the object and the pods of a node that exists only in restored data.
+    ForgetNode(String),
     /// Write files of a node, by their absolute paths there.
     WriteFiles {
         node: String,
@@ -163,6 +170,8 @@ impl Step {
             // An interrupted recovery relies on the order of these two.
             Self::Order { .. }
             | Self::GiveEtcdData { .. }
+            | Self::GiveVolumes { .. }
+            | Self::ForgetNode(_)
             | Self::WriteAssets { .. }
             | Self::PrepareNetwork
             | Self::PlaceTemporary(_)
@@ -200,6 +209,8 @@ impl fmt::Display for Step {
                 write!(f, "let etcd on `{node}` restore the copied data as the only member")
             }
             Self::GiveEtcdData { node, file } => write!(f, "copy etcd's data from `{file}` to `{node}`"),
+            Self::GiveVolumes { node, .. } => write!(f, "copy volumes to `{node}`"),
+            Self::ForgetNode(node) => write!(f, "delete the former node `{node}`"),
             Self::WriteFiles { node, paths } => write!(f, "write {} on `{node}`", list(paths, "files")),
             Self::InstallKayak(node) => write!(f, "install this kayak for the pods of `{node}`"),
             Self::UpdateNode(node) => write!(f, "replace the programs of `{node}`"),

@@ -242,7 +242,7 @@ fn inject(rollout: Rollout<'_>, later: &BTreeSet<ObjectId>) -> (Phase, Vec<Objec
     }
     let parts = rollout.take(&mut apply);
     let revert = (!revert.is_empty()).then_some(Step::Revert(revert));
-    let steps = Step::apply(apply).into_iter().chain(revert).collect();
+    let steps = recover::forget_nodes(desired).chain(Step::apply(apply)).chain(revert).collect();
     (Phase { id: PhaseId::Inject, steps, gate: Vec::new() }, parts)
 }
 

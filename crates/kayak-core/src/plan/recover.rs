@@ -3,6 +3,8 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
+use camino::Utf8PathBuf;
+
 use super::check::Check;
 use super::desired::{Desired, EtcdData};
 use super::observed::{ContainerState, Fact, Observed};
@@ -86,9 +88,19 @@ pub(super) fn etcd<'a>(desired: &Desired<'a>) -> Option<(&'a Node, &'a EtcdData)
     Some((node?, data))
 }
 
-/// Whether the recovery replaces or removes the node's etcd data, and so stops the node first.
+/// Whether the recovery replaces or removes the node's etcd data or volumes, and so stops the node first.
 pub(super) fn resets(desired: &Desired<'_>, node: &Node) -> bool {
-    node.role == Role::Controller && etcd(desired).is_some()
+    etcd(desired).is_some()
+        && (node.role == Role::Controller || volumes(desired).any(|(to, _)| *to == node.name))
+}
+
+fn volumes<'a>(desired: &Desired<'a>) -> impl Iterator<Item = &'a (String, Utf8PathBuf)> {
+    desired.named.recover.iter().flat_map(|recover| &recover.volumes)
+}
+
+/// Rollouts would wait for the pods of nodes that do not exist.
+pub(super) fn forget_nodes(desired: &Desired<'_>) -> impl Iterator<Item = Step> {
+    desired.named.recover.iter().flat_map(|recover| &recover.former_nodes).cloned().map(Step::ForgetNode)
 }
 
 /// Stops all controllers. The others' data are removed before the one member starts alone: two old members that came
@@ -97,11 +109,16 @@ pub(super) fn nodes(desired: &Desired<'_>, seen: &Observed) -> Option<Phase> {
     let (node, data) = etcd(desired)?;
     let name = || node.name.clone();
     let runs = |node: &&Node| !seen.is_down(&node.name);
-    let running = desired.cluster.controllers().filter(runs);
-    let mut steps: Vec<_> = running.map(|node| Step::StopNode(node.name.clone())).collect();
+    let (stopped, others): (Vec<_>, Vec<_>) =
+        desired.cluster.nodes.iter().filter(runs).partition(|node| resets(desired, node));
+    let mut steps: Vec<_> = stopped.iter().map(|node| Step::StopNode(node.name.clone())).collect();
     steps.push(Step::PrepareNetwork);
-    let workers = desired.cluster.nodes.iter().filter(|node| node.role == Role::Worker).filter(runs);
-    steps.extend(workers.filter_map(|node| Step::write_files(node, seen)));
+    steps.extend(others.iter().filter_map(|node| Step::write_files(node, seen)));
+    steps.extend(
+        volumes(desired)
+            .cloned()
+            .flat_map(|(node, file)| [Step::CreateNode(node.clone()), Step::GiveVolumes { node, file }]),
+    );
     let exists = |node: &&Node| {
         seen.nodes.get(&node.name).is_some_and(|seen| seen.container != ContainerState::Absent)
     };

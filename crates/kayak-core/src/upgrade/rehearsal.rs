@@ -43,6 +43,7 @@ pub fn api_server(assets: &Assets, directory: &Utf8Path, port: u16) -> Result<Pr
         .collect();
     command.extend([
         "--bind-address=127.0.0.1".to_owned(),
+        "--disable-admission-plugins=MutatingAdmissionWebhook,ValidatingAdmissionWebhook".to_owned(),
         format!("--secure-port={port}"),
         format!("--etcd-servers=unix://{directory}/{ETCD_SOCKET}"),
     ]);

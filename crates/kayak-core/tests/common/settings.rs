@@ -27,6 +27,16 @@ pub(crate) const CHANGES: &[(&str, &str, &str)] = &[
     ("components.etcd.extraArgs", "", "components: { kube-controller-manager: { extraArgs: { v: 4 } } }"),
     ("components.etcd.extraArgs", "", "components: { kube-scheduler: { extraArgs: { v: 4 } } }"),
     ("components.etcd.extraArgs", "", "components: { flannel: { extraArgs: { v: 4 } } }"),
+    ("backup.directory", "", BACKUP),
+    ("backup.s3", "", "backup: { s3: 's3://b', s3CredentialsFile: s3.env, recipients: [age1a] }"),
+    (
+        "backup.s3CredentialsFile",
+        BACKUP,
+        "backup: { directory: /srv, recipients: [age1a], s3CredentialsFile: s3.env }",
+    ),
+    ("backup.recipients", BACKUP, "backup: { directory: /srv, recipients: [age1b] }"),
+    ("backup.every", BACKUP, "backup: { directory: /srv, recipients: [age1a], every: 1h }"),
+    ("backup.keep", BACKUP, "backup: { directory: /srv, recipients: [age1a], keep: 2 }"),
     ("components.etcd.env", "", "components: { etcd: { env: { GOGC: 50 } } }"),
     ("components.kube-proxy.extraArgs", "", "components: { kube-proxy: { extraArgs: { v: 2 } } }"),
     ("components.kube-proxy.env", "", "components: { kube-proxy: { env: { GOGC: 50 } } }"),
@@ -58,4 +68,5 @@ pub(crate) const CHANGES: &[(&str, &str, &str)] = &[
     ("nodes[].memory", "", "nodes: [{ name: controller-0, memory: 4Gi }]"),
 ];
 
+const BACKUP: &str = "backup: { directory: /srv, recipients: [age1a] }";
 const HOST: &str = "network: { mode: host, interface: tun0 }";

@@ -7,9 +7,8 @@ use kayak_core::object::Object;
 use kayak_core::plan::Edit;
 use kube::api::{Api, DynamicObject, Patch, PatchParams};
 use serde_json::{Value, json};
-use tokio::time::Instant;
 
-use super::{FIELD_MANAGER, conflict, params, significant};
+use super::{FIELD_MANAGER, params, significant};
 
 const FIELD: &str = ".spec.taints";
 
@@ -39,38 +38,31 @@ fn differ(from: &[Value], to: &[Value]) -> Option<Change> {
     (from != to).then(|| Change { field: FIELD.into(), from: text(from), to: text(to) })
 }
 
-/// Merges the desired taints into a node, which is created if necessary. Retries until the deadline if others change the
-/// node meanwhile.
+/// Merges the desired taints into a node, which is created if necessary. Fails if others change the node meanwhile.
 pub(super) async fn ensure(
     api: &Api<DynamicObject>,
     node: &Object,
     desired: &[Value],
     force: bool,
-    deadline: Instant,
 ) -> Result<(), kube::Error> {
     let name = node.id().name;
     let merged = PatchParams { field_manager: Some(FIELD_MANAGER.into()), ..PatchParams::default() };
-    loop {
-        let live = match api.get_opt(&name).await? {
-            Some(live) => live,
-            None if desired.is_empty() => return Ok(()),
-            None => {
-                let node = node.clone().unstamped();
-                api.patch(&name, &params(false, false), &Patch::Apply(node.value())).await?
-            }
-        };
-        let version = live.metadata.resource_version.clone();
-        let live = significant(live);
-        let taints = merge(&live, desired, force);
-        if taints == there(&live) {
-            return Ok(());
+    let live = match api.get_opt(&name).await? {
+        Some(live) => live,
+        None if desired.is_empty() => return Ok(()),
+        None => {
+            let node = node.clone().unstamped();
+            api.patch(&name, &params(false, false), &Patch::Apply(node.value())).await?
         }
-        let patch = json!({ "metadata": { "resourceVersion": version }, "spec": { "taints": taints } });
-        match api.patch(&name, &merged, &Patch::Merge(patch)).await {
-            Err(error) if conflict::of(&error).is_none() || Instant::now() >= deadline => return Err(error),
-            Ok(_) | Err(_) => {}
-        }
+    };
+    let version = live.metadata.resource_version.clone();
+    let live = significant(live);
+    let taints = merge(&live, desired, force);
+    if taints == there(&live) {
+        return Ok(());
     }
+    let patch = json!({ "metadata": { "resourceVersion": version }, "spec": { "taints": taints } });
+    api.patch(&name, &merged, &Patch::Merge(patch)).await.map(drop)
 }
 
 /// Adds the desired taints to those of others, and removes taints of kayak's that are no longer desired. A taint that

@@ -264,8 +264,13 @@ pub struct NodeFile {
 
 #[derive(Clone, PartialEq, Eq)]
 pub enum FileContent {
-    Regular { bytes: Vec<u8>, mode: u32 },
+    Regular {
+        bytes: Vec<u8>,
+        mode: u32,
+    },
     Link(Utf8PathBuf),
+    /// The content of a large file of this machine. Only root in the node reads the copy.
+    CopyOf(Utf8PathBuf),
 }
 
 impl FileContent {
@@ -280,6 +285,7 @@ impl fmt::Debug for FileContent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Regular { bytes, mode } => write!(f, "{} bytes, mode {mode:o}", bytes.len()),
+            Self::CopyOf(file) => write!(f, "copy of {file}"),
             Self::Link(target) => write!(f, "link to {target}"),
         }
     }

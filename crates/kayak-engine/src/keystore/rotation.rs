@@ -88,15 +88,17 @@ fn roots(keys: &KeyStore) -> Result<Vec<(&'static str, &'static str, Pair)>, Key
 fn encryption(keys: &KeyStore, step: RotationStep, now: OffsetDateTime) -> Result<String, KeyError> {
     let known = keys.encryption_key().map_err(KeyError::NoCa)?.expose();
     let mut lines: Vec<_> = known.lines().map(str::to_owned).collect();
+    let number = |line: &String| {
+        let number = line.split_once(':').and_then(|(name, _)| name.strip_prefix("kayak-")?.parse().ok());
+        number.unwrap_or(0_i64)
+    };
     match step {
-        RotationStep::Trust if lines.len() > 1 => {}
+        // A restore may have added older keys.
+        RotationStep::Trust if lines.iter().any(|line| number(line) > number(&lines[0])) => {}
         RotationStep::Trust => {
             lines.push(format!("kayak-{}:{}", now.unix_timestamp(), BASE64.encode(random::<32>()?)));
         }
-        RotationStep::Issue => lines.sort_by_key(|line| {
-            let number = line.split_once(':').and_then(|(name, _)| name.strip_prefix("kayak-")?.parse().ok());
-            Reverse(number.unwrap_or(0_i64))
-        }),
+        RotationStep::Issue => lines.sort_by_key(|line| Reverse(number(line))),
         RotationStep::Drop => lines.truncate(1),
     }
     Ok(lines.join("\n"))

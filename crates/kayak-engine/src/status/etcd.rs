@@ -2,17 +2,21 @@
 
 use std::collections::BTreeMap;
 
+use kayak_core::backup::LastBackup;
 use kayak_core::cluster::{Cluster, Node, Role};
-use kayak_core::node::MemberStatus;
+use kayak_core::node::{EtcdCondition, MemberStatus};
 use serde::Serialize;
 
 use super::ask::Answers;
 
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct EtcdReport {
     /// The leader's node, or its member id if the name is unknown.
     pub leader: Option<String>,
     pub members: Vec<MemberReport>,
+    /// By node.
+    pub conditions: BTreeMap<String, Vec<EtcdCondition>>,
+    pub last_backup: Option<LastBackup>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -43,7 +47,7 @@ impl EtcdReport {
             db_size: None,
             ..member.clone()
         };
-        Self { leader: self.leader.clone(), members: self.members.iter().map(settled).collect() }
+        Self { members: self.members.iter().map(settled).collect(), ..self.clone() }
     }
 }
 
@@ -110,7 +114,19 @@ pub(super) fn report(cluster: &Cluster, answers: &Answers) -> EtcdReport {
             members.push(seen_by_others(&name, reason, &known, leader));
         }
     }
-    EtcdReport { leader: leader.map(name), members }
+    let conditions =
+        |node: &Node| Some((node.name.clone(), answers.agent(&node.name).ok()?.etcd_conditions.clone()));
+    EtcdReport {
+        leader: leader.map(name),
+        members,
+        conditions: cluster
+            .nodes
+            .iter()
+            .filter_map(conditions)
+            .filter(|(_, found)| !found.is_empty())
+            .collect(),
+        last_backup: known.iter().filter_map(|it| it.last_backup.clone()).max_by_key(|backup| backup.time),
+    }
 }
 
 fn reported<'a>(node: &str, answers: &'a Answers) -> Result<&'a MemberStatus, String> {

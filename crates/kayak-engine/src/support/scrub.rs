@@ -29,7 +29,9 @@ impl Scrubber {
         }
         let passwords = keys.registries.values().filter_map(|registry| registry.password.as_ref());
         let encryption = keys.encryption_key.iter().flat_map(|keys| keys.expose().split([':', '\n']));
-        for secret in passwords.clone().map(Secret::expose).chain(encryption) {
+        let s3 = keys.s3_credentials.iter().flat_map(|file| file.expose().lines());
+        let s3 = s3.filter_map(|line| Some(line.split_once('=')?.1));
+        for secret in passwords.clone().map(Secret::expose).chain(encryption).chain(s3) {
             scrubber.add(secret.as_bytes());
             scrubber.add_encoded(secret.as_bytes());
         }

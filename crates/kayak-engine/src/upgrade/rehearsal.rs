@@ -1,44 +1,19 @@
 //! Starts a new API server on a copy of etcd's data, and reads every object through it.
 
-mod sandbox;
-
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, TcpListener};
-use std::time::Duration;
 
-use fs_err as fs;
-use kayak_core::assets::{Assets, AssetsError};
+use kayak_bundle::Bundle;
 use kayak_core::chain::chain;
 use kayak_core::object::list;
-use kayak_core::upgrade::rehearsal::{ETCD_SOCKET, api_server};
-use kube::config::Kubeconfig;
 use serde::Serialize;
 use serde_json::Value;
-use tokio::time::{Instant, sleep};
 
-pub use sandbox::Sandbox;
-
-use crate::api::{self, ApiError};
+use crate::api::get_request as get;
 use crate::cluster::ClusterHandle;
+use crate::sandbox::{Sandbox, SandboxError};
 
-/// Half a minute is enough on two busy cores.
-const START: Duration = Duration::from_mins(2);
 /// How many objects one request reads.
 const PAGE: usize = 500;
-
-#[derive(Debug, thiserror::Error)]
-pub enum RehearsalError {
-    #[error(transparent)]
-    File(#[from] std::io::Error),
-    #[error(transparent)]
-    Assets(#[from] AssetsError),
-    #[error(transparent)]
-    Api(#[from] ApiError),
-    #[error("failed to list the resources of the API")]
-    Discovery(#[from] kube::Error),
-    #[error("`{program}` failed:\n{log}")]
-    Program { program: String, log: String },
-}
 
 #[derive(Debug, Default, Serialize)]
 pub struct Rehearsal {
@@ -48,58 +23,22 @@ pub struct Rehearsal {
     pub rejected: BTreeMap<String, String>,
 }
 
-/// `cluster` has the new assets, and a client of the running API. The sandbox has the programs `etcd`, `etcdutl` and
-/// `kube-apiserver` and the snapshot `etcd.db`.
-pub async fn rehearse(cluster: &ClusterHandle, sandbox: &mut Sandbox) -> Result<Rehearsal, RehearsalError> {
-    let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
-    let program = api_server(&cluster.assets, sandbox.directory(), port)?;
-    for (name, content) in &program.files {
-        fs::write(sandbox.directory().join(name), content)?;
-    }
-    let socket = |flag: &str, name: &str| format!("--{flag}=unix://{name}");
-    let restore = ["etcdutl", "snapshot", "restore", "etcd.db", "--data-dir=data"];
-    sandbox.run(&restore.map(str::to_owned)).await?;
-    let etcd = [
-        "etcd".to_owned(),
-        "--data-dir=data".to_owned(),
-        socket("listen-client-urls", ETCD_SOCKET),
-        socket("advertise-client-urls", ETCD_SOCKET),
-        socket("listen-peer-urls", "peer:1"),
-    ];
-    sandbox.start(&etcd).await?;
-    sandbox.start(&program.command).await?;
+/// `cluster` has the new assets, and a client of the running API. The sandbox has a snapshot.
+pub async fn rehearse(
+    cluster: &ClusterHandle,
+    bundle: &Bundle,
+    sandbox: &mut Sandbox,
+) -> Result<Rehearsal, SandboxError> {
+    sandbox.start_etcd(bundle, &cluster.assets.cluster.images.etcd).await?;
+    let (_, client) = sandbox.start_api_server(bundle, &cluster.assets).await?;
     tokio::select! {
-        found = read_all(cluster, port) => match found? {
-            Some(found) => Ok(found),
-            None => Err(sandbox.failed(&program.command[0])),
-        },
+        found = compare(cluster.client(), &client) => found,
         error = sandbox.failure() => Err(error),
     }
 }
 
-/// Returns `None` if the API server does not get ready.
-async fn read_all(cluster: &ClusterHandle, port: u16) -> Result<Option<Rehearsal>, RehearsalError> {
-    let client = client(&cluster.assets, port).await?;
-    let deadline = Instant::now() + START;
-    while client.request_text(get("/readyz")).await.is_err() {
-        if Instant::now() > deadline {
-            return Ok(None);
-        }
-        sleep(Duration::from_millis(200)).await;
-    }
-    compare(cluster.client(), &client).await.map(Some)
-}
-
-async fn client(assets: &Assets, port: u16) -> Result<kube::Client, ApiError> {
-    let mut kubeconfig = Kubeconfig::from_yaml(&assets.kubeconfig()).map_err(ApiError::Kubeconfig)?;
-    for cluster in kubeconfig.clusters.iter_mut().filter_map(|named| named.cluster.as_mut()) {
-        cluster.server = Some(format!("https://127.0.0.1:{port}"));
-    }
-    api::connect(kubeconfig, None, false).await
-}
-
 /// Reads all objects through the new API server, and finds those whose resource it does not have.
-async fn compare(old: &kube::Client, new: &kube::Client) -> Result<Rehearsal, RehearsalError> {
+async fn compare(old: &kube::Client, new: &kube::Client) -> Result<Rehearsal, SandboxError> {
     let mut found = Rehearsal::default();
     let (before, after) = (resources(old).await?, resources(new).await?);
     for (name, path) in &after {
@@ -155,13 +94,4 @@ async fn resources(client: &kube::Client) -> Result<BTreeMap<String, String>, ku
         }
     }
     Ok(found)
-}
-
-/// The paths have no characters that a URI cannot have.
-fn get(path: &str) -> http::Request<Vec<u8>> {
-    let mut request = http::Request::new(Vec::new());
-    if let Ok(uri) = path.parse() {
-        *request.uri_mut() = uri;
-    }
-    request
 }

@@ -9,6 +9,7 @@ use clap::Subcommand;
 use kayak_agent::{
     agent, etcd, init, inspect, instance, look, member, pods, probe, programs, sockets, status,
 };
+use kayak_core::duration::age;
 use kayak_core::paths::NODE_CONFIG;
 use kayak_core::pods::PodRow;
 use kayak_core::sockets::SocketRow;
@@ -47,6 +48,9 @@ pub enum InsideCommand {
     /// Install the programs of a tar archive from standard input, and replace the agent
     #[command(hide = true)]
     UpdatePrograms,
+    /// Make the scheduled backup if it is due, and print the seconds until the next one
+    #[command(hide = true)]
+    ScheduledBackup,
     /// Probe the health of a component
     #[command(hide = true)]
     Probe(ProbeArgs),
@@ -156,6 +160,9 @@ pub fn run(cx: &Context, command: InsideCommand) -> Result<ExitCode, CommandErro
             report::all(&renewed.into_iter().map(camino::Utf8PathBuf::into_string).collect::<Vec<_>>());
         }
         InsideCommand::UpdatePrograms => block_on(async { Ok(programs::update(std::io::stdin()).await?) })?,
+        InsideCommand::ScheduledBackup => {
+            report::data(&block_on(crate::backup::scheduled::run())?.to_string())
+        }
         InsideCommand::Probe(args) => block_on(async { Ok(probe::run(args.into()).await?) })?,
         InsideCommand::Pods { tail } => {
             let rows = block_on(async { Ok(pods::list(tail).await?) })?;
@@ -223,16 +230,6 @@ fn print_sockets(cx: &Context, sockets: &[SocketRow]) -> Result<(), CommandError
     }
     report::table(["PROTOCOL", "ADDRESS", "PID", "PROGRAM", "OWNER"], rows);
     Ok(())
-}
-
-/// Formats an age like kubectl.
-fn age(seconds: u64) -> String {
-    match seconds {
-        0..120 => format!("{seconds}s"),
-        120..7_200 => format!("{}m", seconds / 60),
-        7_200..172_800 => format!("{}h", seconds / 3_600),
-        _ => format!("{}d", seconds / 86_400),
-    }
 }
 
 impl From<InstanceArgs> for instance::Options {

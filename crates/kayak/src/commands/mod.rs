@@ -1,6 +1,7 @@
 //! One module per command: its arguments, whose doc comments are the help text, and the function that runs it.
 
 pub mod audit;
+pub mod backup;
 pub mod bundle;
 pub mod certs;
 pub mod completions;
@@ -9,6 +10,7 @@ pub mod disable;
 pub mod down;
 pub mod drill;
 pub mod enable;
+pub mod etcd;
 pub mod image;
 pub mod inside;
 pub mod join;
@@ -21,6 +23,7 @@ pub mod plan;
 pub mod preflight;
 pub mod recover;
 pub mod render;
+pub mod restore;
 pub mod resume;
 pub mod start;
 pub mod status;

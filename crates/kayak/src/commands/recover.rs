@@ -32,8 +32,7 @@ use crate::session::{Session, confirm, require_own};
   kayak recover
   kayak recover --temporary        # for repairs by hand; `kayak up` ends it
   kayak recover --lost controller-1,controller-2          # they never come back, and etcd has no majority
-  kayak recover --etcd-data snapshot.db                   # back to the state of a backup
-  kayak recover --etcd-data snapshot.db --assets DIR      # a new machine, from a backup
+  kayak recover --etcd-data snapshot.db                   # back to a snapshot of etcd; for backups, see `kayak restore`
   kayak recover --assets DIR       # this machine has lost its copy of the assets")]
 pub struct RecoverArgs {
     /// Rebuild the control plane without a diagnosis
@@ -124,7 +123,8 @@ pub fn run(cx: &Context, args: &RecoverArgs) -> Result<ExitCode, CommandError> {
     let named = block_on(async {
         require_same_cluster(cx, &assets, &dir, &kept).await?;
         let cluster = ClusterHandle::new(assets, cx.driver()?).await?;
-        let recover = Recover { stays: args.temporary, etcd: args.etcd_data(&cluster).await? };
+        let recover =
+            Recover { stays: args.temporary, etcd: args.etcd_data(&cluster).await?, ..Recover::default() };
         let revert = args.revert.iter().cloned().collect();
         let named = Named { revert, recover: Some(recover), ..Named::keeping_programs() };
         if !args.yes {

@@ -9,7 +9,7 @@ use crate::context::{Context, block_on};
 use crate::error::CommandError;
 use crate::preflight::require_root;
 use crate::report::{self, Output, Screen};
-use crate::status_text::lines;
+use crate::status_text::{lines, metrics};
 
 /// Show the health of the cluster: nodes, etcd, components, certificates, and every check
 ///
@@ -24,6 +24,10 @@ pub struct StatusArgs {
     /// with `--output json` one document per line
     #[arg(long)]
     watch: bool,
+
+    /// Print health and last backup for Prometheus, as its textfile collector reads them; exits with 0
+    #[arg(long, conflicts_with = "watch")]
+    metrics: bool,
 }
 
 pub fn run(cx: &Context, args: &StatusArgs) -> Result<ExitCode, CommandError> {
@@ -31,6 +35,10 @@ pub fn run(cx: &Context, args: &StatusArgs) -> Result<ExitCode, CommandError> {
     let name = cx.cluster_name()?;
     block_on(async {
         let cluster = cx.open(&name).await?;
+        if args.metrics {
+            report::all(&metrics(&status::report(&cluster).await?));
+            return Ok(ExitCode::SUCCESS);
+        }
         if args.watch { Box::pin(watch(cx, &cluster)).await } else { once(cx, &cluster).await }
     })
 }

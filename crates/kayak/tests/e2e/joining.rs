@@ -6,6 +6,7 @@ mod removal;
 mod tokens;
 
 use std::process::{Command, Stdio};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
@@ -67,6 +68,7 @@ pub fn joined_controller_restarts_is_demoted_and_removed_when_dead() {
     machines.wait_until_ready("True");
     machines.wait_until_nothing_is_to_do();
     machines.pass_settings_on();
+    machines.restore_backup();
     machines.demote();
     machines.assert_drained();
     machines.replace_all_keys();
@@ -96,16 +98,20 @@ struct Machines {
     cluster: Cluster,
     first: Netns,
     second: Netns,
+    /// All scenarios use the same names.
+    _turn: MutexGuard<'static, ()>,
 }
 
 impl Machines {
     fn new() -> Self {
+        static TURN: Mutex<()> = Mutex::new(());
+        let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
         let (first, second) = (Netns::new(), Netns::new());
         let addresses = [["10.253.62.1/24", "10.253.62.2/24"], ["fd00:52:9::1/64", "fd00:52:9::2/64"]];
         first.link("e2e-lan", &second, &addresses);
         let cluster = Cluster::dual_stack("e2e-join", 52, false, SETTINGS).on(&first);
         let guest = Cluster::new("e2e-guest", 53, "").on(&second).with_state(guest_state());
-        Self { guest, cluster, first, second }
+        Self { guest, cluster, first, second, _turn: turn }
     }
 
     /// Returns the path of the second machine's kayak.

@@ -5,6 +5,8 @@
 #![expect(clippy::unwrap_used, clippy::print_stderr, unreachable_pub, reason = "tests")]
 
 mod access;
+mod adopt;
+mod backup;
 mod boot;
 mod bundle;
 mod certificate_requests;
@@ -120,7 +122,8 @@ const ONE_NODE: Scenarios<stage::OnCluster> = scenarios![
 /// Scenarios with their own clusters that measure no times, so that two of them run at a time. The longest come first.
 const OWN_CLUSTER: Scenarios<fn()> = scenarios![
     joining::machine_joins_becomes_controller_and_is_removed,
-    recovery::recover_restores_deleted_control_plane_and_backup,
+    backup::cluster_returns_to_its_backup,
+    recovery::recover_restores_deleted_control_plane,
     boot::enabled_cluster_starts_at_boot,
     host_network::only_the_configured_interface_reaches_the_cluster,
     settings::settings_take_effect,
@@ -171,8 +174,6 @@ const ONE_NODE_SOAK: Scenarios<stage::OnCluster> = scenarios![
 const OWN_CLUSTER_SOAK: Scenarios<fn()> = scenarios![
     // `tests/simulator` interrupts every step.
     interrupted_runs::up_completes_after_being_killed_at_every_step,
-    // `recovery::recover_restores_…` restores a snapshot, too; `kayak-core/tests/planning` plans it for a new machine.
-    recovery::backup_is_restored_on_a_new_machine,
     // `recovery::recover_restores_…` goes through a temporary control plane as well.
     recovery::temporary_control_plane_stays_until_the_next_up,
     // `joining::machine_joins_…` promotes a controller and removes it.
@@ -207,6 +208,12 @@ const SIX_NODES_SOAK: Scenarios<stage::OnCluster> = scenarios![
     six_nodes::settings::all_nodes_get_new_addresses,
 ];
 
+const BACKUP_SOAK: Scenarios<fn()> = scenarios![
+    // `backup::cluster_returns_to_its_backup` has one node, and `etcd::real` of kayak-agent three members.
+    backup::three_controllers_are_restored_in_place_and_on_one_new_node,
+    backup::benchmark::profiles_and_a_large_backup_are_measured,
+];
+
 /// They build two more versions of Kubernetes first.
 const UPGRADES_SOAK: Scenarios<fn()> = scenarios![
     // `upgrade::interrupted_upgrade_…` changes one image.
@@ -216,12 +223,13 @@ const UPGRADES_SOAK: Scenarios<fn()> = scenarios![
 ];
 
 /// Ordered by cost, so that most errors are found early.
-fn stages() -> [Stage; 6] {
+fn stages() -> [Stage; 7] {
     [
         Stage::separate("alone", 1, ALONE, ALONE_SOAK),
         Stage::shared("one-node", pivot::bring_up, ONE_NODE, ONE_NODE_SOAK),
         Stage::separate("own-cluster", 2, OWN_CLUSTER, OWN_CLUSTER_SOAK),
         Stage::shared("six-nodes", six_nodes::bring_up, SIX_NODES, SIX_NODES_SOAK),
+        Stage::separate("backup", 1, &[], BACKUP_SOAK),
         Stage::separate("upgrades", 1, &[], UPGRADES_SOAK),
         Stage::separate("conformance", 1, &[], scenarios![conformance::upstream_conformance_tests_pass]),
     ]

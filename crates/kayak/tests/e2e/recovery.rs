@@ -1,12 +1,10 @@
-//! `kayak recover` restores a control plane of which only nodes and keys are left, or a backup. The cluster has the
+//! `kayak recover` restores a control plane of which only nodes and keys are left. The cluster has the
 //! home profile and little memory, in which the temporary control plane has to fit as well.
 
-use std::path::PathBuf;
 use std::process::Command;
 use std::time::Instant;
 
-use crate::cluster::{Cluster, FIRST, empty_directory, eventually, scratch, show, succeed};
-use crate::control_plane::etcdctl;
+use crate::cluster::{Cluster, FIRST, empty_directory, eventually, scratch, succeed};
 use crate::measure::record;
 use crate::settings::memory_limit;
 use crate::web;
@@ -21,8 +19,8 @@ const OBJECTS: [&[&str]; 3] = [
     &["replicasets,controllerrevisions,pods", "--force", "--grace-period=0"],
 ];
 
-fn bring_up() -> Cluster {
-    let cluster = Cluster::new("e2e-recover", 22, SETTINGS);
+fn bring_up(name: &str, index: u8) -> Cluster {
+    let cluster = Cluster::new(name, index, SETTINGS);
     cluster.up();
     cluster.load_web_image();
     web::deploy(&cluster);
@@ -60,16 +58,6 @@ fn delete_control_plane(cluster: &Cluster) {
     cluster.wait_for(&left, str::is_empty);
 }
 
-/// A backup consists of the assets with the keys, and a snapshot of etcd.
-fn back_up(cluster: &Cluster) -> (PathBuf, PathBuf) {
-    let directory = empty_directory("backup");
-    let (assets, snapshot) = (directory.join("assets"), directory.join("etcd.db"));
-    succeed(Command::new("cp").arg("-a").arg(cluster.assets()).arg(&assets));
-    etcdctl(cluster, FIRST, &["snapshot", "save", "/var/lib/etcd/backup.db"]);
-    std::fs::copy(cluster.directory().join("nodes/controller-0/var/lib/etcd/backup.db"), &snapshot).unwrap();
-    (assets, snapshot)
-}
-
 fn assert_harmful_recoveries_are_refused(cluster: &Cluster) {
     let other = scratch().join("other-assets");
     let _ = std::fs::remove_dir_all(&other);
@@ -83,8 +71,8 @@ fn assert_harmful_recoveries_are_refused(cluster: &Cluster) {
     }
 }
 
-pub fn recover_restores_deleted_control_plane_and_backup() {
-    let cluster = bring_up();
+pub fn recover_restores_deleted_control_plane() {
+    let cluster = bring_up("e2e-recover", 22);
     assert_eq!(memory_limit(&cluster, FIRST), (2560_u64 << 20).to_string());
     let objects = user_objects(&cluster);
     delete_control_plane(&cluster);
@@ -94,40 +82,12 @@ pub fn recover_restores_deleted_control_plane_and_backup() {
     record(&format!("recovered after the control plane was deleted: {:.1?}", start.elapsed()));
     assert_recovered(&cluster, &objects);
 
-    let (_, snapshot) = back_up(&cluster);
-    cluster.kubectl(&["create", "configmap", "written-later"]);
     assert_harmful_recoveries_are_refused(&cluster);
-    let start = Instant::now();
-    cluster.kayak(&["recover", "--etcd-data", snapshot.to_str().unwrap(), "--yes"]);
-    record(&format!("returned to a snapshot: {:.1?}", start.elapsed()));
-    assert_restored(&cluster, &objects);
-}
-
-fn assert_restored(cluster: &Cluster, objects: &str) {
-    assert_recovered(cluster, objects);
-    let later = show(&cluster.try_kubectl(&["get", "configmap", "written-later"]));
-    assert!(later.contains("NotFound"), "{later}");
-    let data = cluster.shell(FIRST, &["ls", "/var/lib/etcd"]);
-    assert!(!data.contains("order") && !data.contains("given"), "{data}");
-}
-
-pub fn backup_is_restored_on_a_new_machine() {
-    let cluster = bring_up();
-    let objects = user_objects(&cluster);
-    let (assets, snapshot) = back_up(&cluster);
-    cluster.kubectl(&["create", "configmap", "written-later"]);
-    cluster.kayak(&["down", "--yes"]);
-    let (assets, snapshot) = (assets.to_str().unwrap(), snapshot.to_str().unwrap());
-    let start = Instant::now();
-    cluster.kayak(&["recover", "--assets", assets, "--etcd-data", snapshot, "--yes"]);
-    record(&format!("recovered from a backup: {:.1?}", start.elapsed()));
-    cluster.load_web_image();
-    assert_restored(&cluster, &objects);
 }
 
 /// `--temporary` leaves the temporary control plane for repairs by hand. The machine has lost its assets.
 pub fn temporary_control_plane_stays_until_the_next_up() {
-    let cluster = bring_up();
+    let cluster = bring_up("e2e-temporary", 23);
     let objects = user_objects(&cluster);
     let copy = empty_directory("copied-assets").join("assets");
     succeed(Command::new("cp").arg("-a").arg(cluster.assets()).arg(&copy));

@@ -79,13 +79,20 @@ impl Writer {
     pub fn stop(self, cluster: &Cluster) -> Written {
         drop(self.running);
         let written = self.thread.join().unwrap();
-        let names = ["-n", &self.namespace, "get", "configmaps", "-o", "jsonpath={.items[*].metadata.name}"];
+        written.assert_kept(cluster, &self.namespace, Instant::now());
+        written
+    }
+}
+
+impl Written {
+    /// Checks that the cluster has everything that it acknowledged before a time.
+    pub fn assert_kept(&self, cluster: &Cluster, namespace: &str, before: Instant) {
+        let names = ["-n", namespace, "get", "configmaps", "-o", "jsonpath={.items[*].metadata.name}"];
         let names = cluster.kubectl(&names);
         let names: BTreeSet<_> = names.split(' ').collect();
-        let is_lost = |(_, name): &&(Instant, String)| !names.contains(name.as_str());
-        let lost: Vec<_> = written.acknowledged.iter().filter(is_lost).collect();
+        let is_lost = |(at, name): &&(Instant, String)| *at < before && !names.contains(name.as_str());
+        let lost: Vec<_> = self.acknowledged.iter().filter(is_lost).collect();
         assert!(lost.is_empty(), "acknowledged and lost: {lost:?}");
-        written
     }
 }
 

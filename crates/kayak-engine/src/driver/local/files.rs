@@ -1,7 +1,7 @@
 //! Reads and writes files in a node's persistent directories from outside of the node.
 
 use std::fs::{File, Permissions};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -84,16 +84,19 @@ impl Directory {
             Ok(()) | Err(Errno::NOENT) => {}
             Err(error) => return Err(error.into()),
         }
+        let create = |mode| {
+            let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+            let file = File::from(openat(&parent, PARTIAL, flags, Mode::RUSR | Mode::WUSR)?);
+            // The mode in `openat` is subject to the umask.
+            file.set_permissions(Permissions::from_mode(mode)).map(|()| file)
+        };
+        let fill = |mut file: File, from: &mut dyn io::Read| {
+            io::copy(from, &mut file).and_then(|_| file.sync_data())
+        };
         match content {
             FileContent::Link(target) => symlinkat(target.as_std_path(), &parent, PARTIAL)?,
-            FileContent::Regular { bytes, mode } => {
-                let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-                let mut file = File::from(openat(&parent, PARTIAL, flags, Mode::RUSR | Mode::WUSR)?);
-                file.write_all(bytes)?;
-                // The mode in `openat` is subject to the umask.
-                file.set_permissions(Permissions::from_mode(*mode))?;
-                file.sync_data()?;
-            }
+            FileContent::Regular { bytes, mode } => fill(create(*mode)?, &mut bytes.as_slice())?,
+            FileContent::CopyOf(source) => fill(create(0o600)?, &mut fs_err::File::open(source)?)?,
         }
         Ok(renameat(&parent, PARTIAL, &parent, name)?)
     }

@@ -6,22 +6,18 @@ use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 
 use camino::{Utf8Path, Utf8PathBuf};
 use fs_err as fs;
-use kayak_agent::etcd::{self, Credentials};
-use kayak_agent::member::Identity;
 use kayak_core::assets::{Assets, CLUSTER_FILE};
 use kayak_core::chain::chain;
 use kayak_core::format;
 use kayak_core::object::digest;
 use kayak_core::paths::BINARY;
-use kayak_core::pki::{Authority, etcd_client};
-use kayak_core::ports::ETCD_CLIENT_PORT;
 use kayak_engine::asset_dir;
 use kayak_engine::driver::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::atomic_write;
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
+use crate::{atomic_write, etcd};
 
 /// A directory of the cluster, which only root may read.
 pub(super) struct Previous {
@@ -40,14 +36,6 @@ struct Record {
 }
 
 const RECORD: &str = "upgrade.json";
-
-#[derive(Debug, thiserror::Error)]
-pub(super) enum PreviousError {
-    #[error("failed to copy the cluster's kayak: no controller answers")]
-    NoProgram,
-    #[error("failed to save a snapshot of etcd: {0}")]
-    NoSnapshot(String),
-}
 
 impl Previous {
     pub(super) fn of(cx: &Context, cluster: &str) -> Self {
@@ -102,11 +90,10 @@ impl Previous {
             Self { directory: self.directory.with_extension("partial"), ..Self::of(cx, &self.cluster) };
         remove(&partial.directory)?;
         std::fs::DirBuilder::new().mode(0o700).create(&partial.directory)?;
-        let keys = cx.dirs.assets(&self.cluster);
-        let assets = asset_dir::read(&keys)?;
+        let assets = asset_dir::read(&cx.dirs.assets(&self.cluster))?;
         block_on(async {
             write_program(&partial.program(), &node_program(cx, &assets).await?)?;
-            Ok(save_snapshot(&assets, &keys, &partial.snapshot()).await?)
+            Ok(etcd::members(cx, &self.cluster).await?.save_snapshot(partial.snapshot().as_ref()).await?)
         })?;
         asset_dir::write(&partial.assets(), &assets)?;
         partial.write_record(&Record { to, finished: false })?;
@@ -156,28 +143,7 @@ async fn node_program(cx: &Context, assets: &Assets) -> Result<Vec<u8>, CommandE
             Err(error) => tracing::info!("{}", chain(&error)),
         }
     }
-    Err(PreviousError::NoProgram.into())
-}
-
-/// Saves the data of the first member that answers.
-pub(super) async fn save_snapshot(
-    assets: &Assets,
-    keys: &Utf8Path,
-    path: &Utf8Path,
-) -> Result<(), PreviousError> {
-    let tls = |id: &str, kind: &str| keys.join(format!("tls/{id}.{kind}")).into_std_path_buf();
-    let client = etcd_client().id;
-    let identity = Identity { cert: tls(&client, "crt"), key: tls(&client, "key") };
-    let credentials = Credentials { ca: tls(Authority::Etcd.id(), "crt"), identity };
-    let mut reasons = Vec::new();
-    for node in assets.cluster.controllers() {
-        let address = (node.address, ETCD_CLIENT_PORT).into();
-        match etcd::snapshot(address, &node.name, &credentials, path.as_std_path()).await {
-            Ok(()) => return Ok(()),
-            Err(error) => reasons.push(format!("{}: {}", node.name, chain(&error))),
-        }
-    }
-    Err(PreviousError::NoSnapshot(reasons.join("; ")))
+    Err(CommandError::failed("failed to copy the cluster's kayak: no controller answers"))
 }
 
 fn write_program(path: &Utf8Path, content: &[u8]) -> Result<(), CommandError> {

@@ -1,11 +1,10 @@
 use std::process::ExitCode;
 
 use kayak_bundle::Bundle;
-use kayak_core::cluster::Images;
 use kayak_core::plan::Named;
-use kayak_engine::upgrade::{Rehearsal, Sandbox, rehearse};
+use kayak_engine::sandbox::{SNAPSHOT, Sandbox};
+use kayak_engine::upgrade::{Rehearsal, rehearse};
 
-use super::previous::save_snapshot;
 use crate::args::ConfigArgs;
 use crate::configuration::Configuration;
 use crate::context::{Context, block_on, images};
@@ -23,7 +22,7 @@ pub(super) fn run(cx: &Context, config: &ConfigArgs) -> Result<ExitCode, Command
     let bundle = cx.bundle(&progress, minor)?;
     let found = block_on(async {
         let mut sandbox = Sandbox::new(&cx.dirs.cluster(name).join("rehearsal"))?;
-        let found = read_all(cx, &configuration, (&bundle, &images), &mut sandbox).await;
+        let found = read_all(cx, &configuration, &bundle, &mut sandbox).await;
         sandbox.remove().await?;
         found
     })?;
@@ -45,19 +44,11 @@ pub(super) fn run(cx: &Context, config: &ConfigArgs) -> Result<ExitCode, Command
 async fn read_all(
     cx: &Context,
     configuration: &Configuration,
-    (bundle, images): (&Bundle, &Images),
+    bundle: &Bundle,
     sandbox: &mut Sandbox,
 ) -> Result<Rehearsal, CommandError> {
-    for (image, program, name) in [
-        (&images.etcd, "etcd", "etcd"),
-        (&images.etcd, "etcdutl", "etcdutl"),
-        (&images.kubernetes, "hyperkube", "kube-apiserver"),
-    ] {
-        let program = format!("/usr/local/bin/{program}");
-        bundle.extract_file(image, program.as_str().into(), &sandbox.directory().join(name))?;
-    }
     let (cluster, _) = crate::plan::make(cx, configuration, &Named::default()).await?;
-    let keys = cx.dirs.assets(&configuration.config.name);
-    save_snapshot(&cluster.assets, &keys, &sandbox.directory().join("etcd.db")).await?;
-    Ok(rehearse(&cluster, sandbox).await?)
+    let members = crate::etcd::members(cx, &configuration.config.name).await?;
+    members.save_snapshot(sandbox.directory().join(SNAPSHOT).as_ref()).await?;
+    Ok(rehearse(&cluster, bundle, sandbox).await?)
 }

@@ -7,6 +7,7 @@ use rustix::process::Signal;
 
 use super::{ADDRESSES, GUEST, Machines, VIP};
 use crate::access::patch_node_status;
+use crate::backup::Vault;
 use crate::cluster::{FIRST, eventually, expect, show, succeed};
 use crate::processes::AGENT;
 use crate::settings::with_etcd_flag;
@@ -140,6 +141,16 @@ impl Machines {
         self.cluster
             .wait_for(&["-n", "kube-system", "get", &mirror, "-o", etcd], |it| it.contains("max-wals=3"));
         self.wait_for_both_controllers();
+    }
+
+    /// The second machine leaves etcd for it, and returns.
+    pub(super) fn restore_backup(&self) {
+        let vault = Vault::new("joined-backups");
+        self.cluster.kayak(&["backup", &vault.directory, "--recipient", &vault.public_key]);
+        self.cluster.kubectl(&["create", "configmap", "later"]);
+        self.cluster.expect(0, &vault.restore(&["--yes"]), &["`attic` leaves etcd"]);
+        self.wait_for_both_controllers();
+        self.cluster.expect(1, &["kubectl", "get", "configmap", "later"], &["NotFound"]);
     }
 
     /// Both vote in etcd, and each knows both API servers.

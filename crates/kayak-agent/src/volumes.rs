@@ -1,0 +1,77 @@
+//! Packs and restores the volumes of a node. GNU tar keeps owners, links, holes and attributes, and copes with files that
+//! change meanwhile.
+
+use std::io;
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+use fs_err as fs;
+use kayak_core::paths::{GIVEN_VOLUMES_DIR, VOLUMES_DIR};
+
+use crate::status::StatusStore;
+use crate::{command, files};
+
+const ATTRIBUTES: [&str; 3] = ["--numeric-owner", "--xattrs", "--xattrs-include=*"];
+/// The prefix of kayak's directories. They are beside the volumes, which may have a disk of their own.
+const OWN: &str = ".kayak-";
+const SUBJECT: &str = "volumes";
+
+/// Returns the command that prints all volumes as a tar archive, and nothing if there are none. It exits with 1 if files
+/// changed meanwhile.
+pub fn pack_command() -> Vec<String> {
+    let attributes = ATTRIBUTES.join("' '");
+    let tar = format!(
+        "tar --create --sparse '{attributes}' '--exclude=./{OWN}*' --exclude=./lost+found -C {VOLUMES_DIR} ."
+    );
+    vec!["sh".into(), "-c".into(), format!("test ! -d {VOLUMES_DIR} || exec {tar}")]
+}
+
+/// Unpacks what `kayak restore` has given to the stopped node. Pods must not start without their data, so it tries until that
+/// succeeds.
+pub(crate) async fn restore(status_store: &StatusStore) {
+    while let Err(error) = unpack_all(GIVEN_VOLUMES_DIR.as_ref(), VOLUMES_DIR.as_ref()).await {
+        status_store.trouble(
+            SUBJECT,
+            &format!(
+                "No pod starts until the volumes in `{GIVEN_VOLUMES_DIR}` are restored or removed: {error}."
+            ),
+        );
+        tokio::time::sleep(std::time::Duration::from_secs(30)).await;
+    }
+    status_store.resolved(SUBJECT);
+}
+
+async fn unpack_all(given: &Path, volumes: &Path) -> io::Result<()> {
+    if !fs::exists(given)? {
+        return Ok(());
+    }
+    for archive in fs::read_dir(given)? {
+        let archive = archive?.path();
+        if archive.extension().is_some_and(|extension| extension == "tar") {
+            unpack(&archive, volumes).await?;
+        }
+        files::remove(&archive)?;
+    }
+    files::sync_directory(given)
+}
+
+/// Replaced volumes are renamed, not removed.
+async fn unpack(archive: &Path, volumes: &Path) -> io::Result<()> {
+    let new = volumes.join(format!("{OWN}new"));
+    let before =
+        volumes.join(format!("{OWN}before-{}", UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()));
+    files::remove(&new)?;
+    fs::create_dir_all(&new)?;
+    let (from, to) = (archive.to_string_lossy(), new.to_string_lossy());
+    command::run("tar", &[&["--extract", "--file", &from, "-C", &to], &ATTRIBUTES[..]].concat(), "").await?;
+    for volume in fs::read_dir(&new)?.collect::<io::Result<Vec<_>>>()? {
+        let path = volumes.join(volume.file_name());
+        if path.symlink_metadata().is_ok() {
+            fs::create_dir_all(&before)?;
+            fs::rename(&path, before.join(volume.file_name()))?;
+        }
+        fs::rename(volume.path(), path)?;
+    }
+    fs::remove_dir(new)?;
+    Ok(rustix::fs::syncfs(fs::File::open(volumes)?.file())?)
+}

@@ -1,0 +1,109 @@
+//! A backup that is decrypted into a private directory.
+
+use std::collections::BTreeMap;
+
+use camino::{Utf8Path, Utf8PathBuf};
+use fs_err as fs;
+use kayak_agent::etcd::Client;
+use kayak_backup::{BackupError, Encrypted, unpack};
+use kayak_bundle::Bundle;
+use kayak_core::backup::{Index, Manifest};
+use kayak_core::pki::{KeyStore, Secret};
+use kayak_engine::asset_dir;
+use kayak_engine::sandbox::{SNAPSHOT, Sandbox};
+
+use super::{KEYS, S3Args, VOLUMES, ask_passphrase, read_secret};
+use crate::context::{Context, images};
+use crate::error::CommandError;
+use crate::report::Progress;
+
+#[derive(clap::Args)]
+pub struct SourceArgs {
+    /// A backup, or a directory or `s3://BUCKET/PREFIX` for the newest one in it
+    backup: String,
+
+    /// The file with the private key, for a backup that is encrypted for a public key
+    #[arg(short, long, value_name = "FILE")]
+    identity: Option<Utf8PathBuf>,
+
+    /// A file with the passphrase, instead of a prompt
+    #[arg(long, value_name = "FILE")]
+    passphrase_file: Option<Utf8PathBuf>,
+
+    #[command(flatten)]
+    s3: S3Args,
+}
+
+/// Its files are removed when it is dropped, or when the process is killed.
+pub struct Opened {
+    pub location: String,
+    pub manifest: Manifest,
+    pub keys: KeyStore,
+    /// Tar archives by node.
+    pub volumes: BTreeMap<String, Utf8PathBuf>,
+    pub sandbox: Sandbox,
+}
+
+impl SourceArgs {
+    /// Decrypts and checks the whole backup. Without `with_volumes`, their archives stay empty.
+    pub async fn open(&self, cx: &Context, with_volumes: bool) -> Result<Opened, CommandError> {
+        let sandbox = Sandbox::new(&scratch(cx)?)?;
+        let (store, progress) = (self.s3.store(cx, &self.backup)?, Progress::new(cx.output));
+        progress.now("find the backup");
+        let (location, file) = store.open(sandbox.directory()).await?;
+        let backup = Encrypted::new(file)?;
+        let secret = progress.hidden(|| self.secret(backup.has_passphrase()))?;
+
+        // Not beside the programs of the sandbox, which a forged backup could replace.
+        let files = sandbox.directory().join("backup");
+        let unpacked =
+            async { unpack(backup, &secret, &files, |path| with_volumes || !path.starts_with(VOLUMES)) };
+        let manifest = progress.step("decrypt and check the backup", unpacked).await?;
+        progress.finish();
+        let keys = asset_dir::read_keys(&files.join(KEYS))?;
+        if !keys.has_roots() {
+            return Err(BackupError::Damaged("it lacks keys of the cluster".into()).into());
+        }
+        fs::rename(files.join(SNAPSHOT), sandbox.directory().join(SNAPSHOT))?;
+        Ok(Opened { location, manifest, keys, volumes: archives(&files.join(VOLUMES))?, sandbox })
+    }
+
+    fn secret(&self, is_passphrase: bool) -> Result<Secret, CommandError> {
+        match (is_passphrase, &self.passphrase_file, &self.identity) {
+            (true, Some(path), _) | (false, _, Some(path)) => read_secret(path),
+            (true, None, _) => ask_passphrase("Passphrase of the backup: "),
+            (false, _, None) => Err(CommandError::usage("the backup is encrypted for a public key")
+                .hint("name the file with the private key: `--identity FILE`")),
+        }
+    }
+}
+
+impl Opened {
+    /// Starts etcd on the snapshot, and lists the objects.
+    pub async fn index(&mut self, bundle: &Bundle) -> Result<Index, CommandError> {
+        let socket = self.sandbox.start_etcd(bundle, &images(None)?.etcd).await?;
+        Ok(Client::without_tls(&format!("unix://{socket}"))?.index().await?)
+    }
+}
+
+fn archives(directory: &Utf8Path) -> Result<BTreeMap<String, Utf8PathBuf>, CommandError> {
+    fs::create_dir_all(directory)?;
+    let by_node = |path: Utf8PathBuf| (path.file_stem().unwrap_or_default().to_owned(), path);
+    directory.read_dir_utf8()?.map(|entry| Ok(by_node(entry?.into_path()))).collect()
+}
+
+/// Returns a directory for this process, and removes those that a power cut left.
+fn scratch(cx: &Context) -> Result<Utf8PathBuf, CommandError> {
+    let parent = camino::absolute_utf8(cx.dirs.cache.join("opened"))?;
+    fs::create_dir_all(&parent)?;
+    for entry in parent.read_dir_utf8()? {
+        let entry = entry?;
+        // The sandbox of a process that has just ended removes itself at the same time.
+        if !Utf8Path::new("/proc").join(entry.file_name()).exists()
+            && let Err(error) = fs::remove_dir_all(entry.path())
+        {
+            tracing::info!("{error}");
+        }
+    }
+    Ok(parent.join(std::process::id().to_string()))
+}

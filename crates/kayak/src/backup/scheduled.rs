@@ -1,0 +1,62 @@
+//! A scheduled backup, inside a controller.
+//!
+//! Every controller looks at the destination, each a little later than the one before, and makes the backup if it is still
+//! missing. So the schedule depends on no particular node.
+
+use camino::Utf8Path;
+use kayak_agent::etcd::Members;
+use kayak_backup::{Kind, Recipients, Store};
+use kayak_core::backup::Schedule;
+use kayak_core::paths::{BACKUP_DIR, BACKUP_SCHEDULE, JOINED_CLUSTER, SECRETS_DIR};
+use kayak_core::pki::{S3_CREDENTIALS, Secret};
+use kayak_core::shared_secrets::PKI;
+use kayak_core::{duration, format};
+use kayak_engine::asset_dir;
+
+use super::{Backup, record};
+use crate::error::CommandError;
+
+/// The longest time that a controller gives the one before it, in seconds.
+const TURN: i64 = 600;
+
+/// Makes the backup if it is due. Returns the seconds until the next one.
+pub async fn run() -> Result<i64, CommandError> {
+    let Schedule { settings, origin, given_files } = format::read(&fs_err::read(BACKUP_SCHEDULE)?)?;
+    let every = duration::seconds(&settings.every).map_err(CommandError::usage)?;
+    // The directory is on the cluster's first machine.
+    if settings.directory.is_some() && Utf8Path::new(JOINED_CLUSTER).exists() {
+        return Ok(every);
+    }
+    let credentials = given_files.get(S3_CREDENTIALS).cloned().map(Secret::new);
+    let store = Store::new(settings.s3.as_deref().unwrap_or(BACKUP_DIR), credentials.as_ref())?;
+    let (members, rank) = Members::of_node()?;
+    let due_backup = async || {
+        let roots = asset_dir::read_tls(&Utf8Path::new(SECRETS_DIR).join(PKI))?;
+        let backup = Backup::new(origin.clone(), Kind::Scheduled, &roots, given_files.clone())?;
+        let left = backup
+            .name
+            .series(store.list().await?)
+            .first()
+            .map_or(0, |last| last.time + every - backup.name.time);
+        Ok::<_, CommandError>(if left > 0 { Err(left) } else { Ok(backup) })
+    };
+    if let Err(left) = due_backup().await? {
+        return Ok(left);
+    }
+    tokio::time::sleep(time::Duration::seconds(TURN.min(every / 4) * i64::try_from(rank)?).unsigned_abs())
+        .await;
+    let backup = match due_backup().await? {
+        Ok(backup) => backup,
+        Err(left) => return Ok(left),
+    };
+
+    let draft = store.begin(&backup.name, "/var".into()).await?;
+    let writer = backup.write(draft, &Recipients::public_keys(&settings.recipients)?, &members).await?;
+    let mut stored = store.commit(writer.finish()?, &backup.name).await?;
+    if let Some(directory) = &settings.directory {
+        stored.location = directory.join(backup.name.to_string()).into();
+    }
+    record(&members, &stored).await;
+    store.prune(&backup.name, settings.keep).await?;
+    Ok(every)
+}

@@ -1,0 +1,151 @@
+use camino::Utf8PathBuf;
+use kayak_agent::volumes::pack_command;
+use kayak_backup::{Draft, Kind, Recipients, Writer};
+use kayak_core::backup::Origin;
+use kayak_core::cluster::Cluster;
+use kayak_core::paths::VOLUMES_DIR;
+use kayak_engine::asset_dir;
+use kayak_engine::driver::{ExecIo, NodeId};
+use tokio::io::AsyncReadExt as _;
+
+use crate::backup::{Backup, S3Args, VOLUMES, ask_passphrase, read_secret, record};
+use crate::context::{Context, block_on};
+use crate::error::CommandError;
+use crate::etcd;
+use crate::report::{self, Progress};
+use crate::session::running_cluster;
+use crate::status_text::megabytes;
+
+const BUFFER: usize = 64 << 10;
+
+#[derive(clap::Args)]
+pub struct CreateArgs {
+    /// A new file `NAME.age`, a directory, or `s3://BUCKET/PREFIX`; by default where scheduled backups go, else here
+    destination: Option<String>,
+
+    /// Encrypt for this public key; by default for `backup.recipients`, else with a passphrase
+    #[arg(short, long, value_name = "KEY")]
+    recipient: Vec<String>,
+
+    /// A file with the passphrase, instead of a prompt
+    #[arg(long, value_name = "FILE", conflicts_with = "recipient")]
+    passphrase_file: Option<Utf8PathBuf>,
+
+    /// Add `/var/volumes` of this machine's nodes
+    #[arg(long)]
+    with_volumes: bool,
+
+    /// Afterwards, delete all but the newest N backups of this cluster and kind
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    keep: Option<u32>,
+
+    #[command(flatten)]
+    s3: S3Args,
+}
+
+impl CreateArgs {
+    fn recipients(&self, configured: &[String]) -> Result<Recipients, CommandError> {
+        let keys = if self.recipient.is_empty() { configured } else { &self.recipient };
+        let passphrase = match &self.passphrase_file {
+            Some(path) => read_secret(path)?,
+            None if !keys.is_empty() => return Ok(Recipients::public_keys(keys)?),
+            None => {
+                let passphrase = ask_passphrase("Passphrase for the backup: ")?;
+                if passphrase != ask_passphrase("Again: ")? {
+                    return Err(CommandError::usage("the passphrases differ"));
+                }
+                passphrase
+            }
+        };
+        if passphrase.expose().is_empty() {
+            return Err(CommandError::usage("the passphrase is empty")
+                .hint("a backup contains all keys of the cluster"));
+        }
+        Ok(Recipients::passphrase(&passphrase))
+    }
+}
+
+pub fn run(cx: &Context, args: &CreateArgs) -> Result<(), CommandError> {
+    let name = running_cluster(cx)?;
+    let cluster = asset_dir::read(&cx.dirs.assets(&name))?.cluster;
+    let destination = args.destination.clone().or_else(|| cluster.config.backup.destination());
+    let store = args.s3.store(cx, destination.as_deref().unwrap_or("."))?;
+    if store.is_one_file() && args.keep.is_some() {
+        return Err(CommandError::usage("`--keep` needs a directory or a bucket, not one file"));
+    }
+    let recipients = args.recipients(&cluster.config.backup.recipients)?;
+    let keys = asset_dir::read_keys(&cx.dirs.assets(&name))?;
+    let kind = if args.with_volumes { Kind::WithVolumes } else { Kind::Manual };
+    let backup = Backup::new(Origin::of(&cluster), kind, &keys, keys.given_files())?;
+    block_on(async {
+        let (members, progress) = (etcd::members(cx, &name).await?, Progress::new(cx.output));
+        let draft = store.begin(&backup.name, &cx.dirs.cluster(&name)).await?;
+        let mut writer =
+            progress.step("save objects and keys", backup.write(draft, &recipients, &members)).await?;
+        if args.with_volumes {
+            progress.step("save volumes", add_volumes(cx, &cluster, &mut writer)).await?;
+        }
+        let stored =
+            progress.step("store and read back", store.commit(writer.finish()?, &backup.name)).await?;
+        record(&members, &stored).await;
+        progress.finish();
+        let message =
+            format!("cluster `{name}` is saved in `{}` ({})", stored.location, megabytes(stored.bytes));
+        report::result(cx.output, &stored, &message)?;
+        if let Some(keep) = args.keep {
+            store.prune(&backup.name, keep).await?;
+        }
+        Ok(())
+    })
+}
+
+async fn add_volumes(
+    cx: &Context,
+    cluster: &Cluster,
+    writer: &mut Writer<Draft>,
+) -> Result<(), CommandError> {
+    let mut bytes = 0;
+    for node in &cluster.nodes {
+        bytes += add_volumes_of(cx, &NodeId::new(cluster.name(), &node.name), writer).await?;
+    }
+    if bytes == 0 {
+        tracing::warn!("the backup has no volumes: no node has `{VOLUMES_DIR}`");
+    }
+    if cluster.config.join {
+        tracing::warn!("volumes of machines that joined are not in the backup");
+    }
+    Ok(())
+}
+
+/// Returns the size of the node's archive.
+async fn add_volumes_of(
+    cx: &Context,
+    node: &NodeId,
+    writer: &mut Writer<Draft>,
+) -> Result<usize, CommandError> {
+    let ((stdout, mut archive), mut stderr) = (tokio::io::duplex(BUFFER), Vec::new());
+    let pack = async {
+        // Dropped with this future, which ends the archive.
+        let mut stdout = stdout;
+        let io = ExecIo::Streams { stdin: &mut tokio::io::empty(), stdout: &mut stdout, stderr: &mut stderr };
+        Ok::<_, CommandError>(cx.driver()?.exec(node, &pack_command(), io).await?)
+    };
+    let copy = async {
+        let (name, mut buffer, mut bytes) = (format!("{VOLUMES}/{}.tar", node.name), vec![0; BUFFER], 0);
+        while let count @ 1.. = archive.read(&mut buffer).await? {
+            writer.append(&name, &buffer[..count])?;
+            bytes += count;
+        }
+        Ok(bytes)
+    };
+    let (code, bytes) = tokio::try_join!(pack, copy)?;
+    let (node, reason) = (&node.name, String::from_utf8_lossy(stderr.trim_ascii()));
+    match code {
+        0 => {}
+        1 if bytes > 0 => tracing::warn!(
+            "files on `{node}` may be inconsistent; stop their pods for a clean copy:\n{reason}"
+        ),
+        _ => return Err(CommandError::failed(format!("failed to read the volumes of `{node}`: {reason}"))),
+    }
+    Ok(bytes)
+}

@@ -1,0 +1,228 @@
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+
+use kayak_agent::etcd::Members;
+use kayak_core::access;
+use kayak_core::backup::{Changes, Index, Origin};
+use kayak_core::cluster::Cluster;
+use kayak_core::plan::{EtcdData, Named, Recover};
+use kayak_engine::cluster::ClusterHandle;
+use kayak_engine::reconcile::decide;
+use kayak_engine::recover::remote_controllers;
+use kayak_engine::sandbox::SNAPSHOT;
+use kayak_engine::{asset_dir, remote};
+use serde_json::json;
+use time::OffsetDateTime;
+
+use crate::args::{ConfigArgs, RunArgs};
+use crate::backup::{Opened, SourceArgs};
+use crate::configuration::{Configuration, Rendering};
+use crate::context::{Context, block_on};
+use crate::error::CommandError;
+use crate::etcd;
+use crate::preflight::require_root;
+use crate::report::{self, Output, Progress};
+use crate::session::{Session, confirm, require_own};
+use crate::status_text::time_and_age;
+
+/// How many objects of each kind of change are listed.
+const LISTED: usize = 20;
+
+/// Return the cluster to a backup, or create it from one
+///
+/// The backup is checked, and the changes are shown, before anything changes. An existing cluster keeps its configuration
+/// and its keys. On a new machine both come from the backup. If the command is interrupted, run it again.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  kayak restore home.age
+  kayak restore s3://backups/home --identity key.txt --s3-credentials-file s3.env
+  kayak restore home.age --config new.yaml               # another name, other addresses
+  kayak restore home.age --controllers 1 --workers 0     # on one node")]
+pub struct RestoreArgs {
+    #[command(flatten)]
+    source: SourceArgs,
+
+    #[command(flatten)]
+    config: ConfigArgs,
+
+    /// Leave the volumes as they are, even if the backup has some
+    #[arg(long)]
+    without_volumes: bool,
+
+    /// Do not ask
+    #[arg(short, long)]
+    yes: bool,
+
+    #[command(flatten)]
+    run: RunArgs,
+}
+
+pub fn run(cx: &Context, args: &RestoreArgs) -> Result<ExitCode, CommandError> {
+    require_root()?;
+    // The sandbox belongs to the runtime that opened it.
+    let (backup, configuration, objects) = block_on(async {
+        let mut backup = args.source.open(cx, !args.without_volumes).await?;
+        backup.volumes.retain(|_, _| !args.without_volumes);
+        let configuration = configuration(cx, &args.config, &backup.manifest.origin).await?;
+        backup.manifest.origin.check(&configuration.resolve(cx).await?)?;
+        let progress = Progress::new(cx.output);
+        let bundle = cx.bundle(&progress, configuration.config.kubernetes.as_deref())?;
+        let objects = progress.step("list its objects", backup.index(&bundle)).await?;
+        progress.finish();
+        Ok((backup, configuration, objects))
+    })?;
+    let name = &configuration.config.name;
+    require_own(cx, name)?;
+    let session = Session::begin(cx, &block_on(configuration.resolve(cx))?, &args.run)?;
+    let runs = cx.require_running(name).is_ok();
+    let (rendering, named) = block_on(async {
+        let rendering = render(cx, &configuration, &backup).await?;
+        let named = named(&rendering.assets.cluster, &backup);
+        let cluster = ClusterHandle::new(rendering.assets.clone(), cx.driver()?).await?;
+        // Refuses unsafe plans before the question.
+        decide(&cluster, &cx.dirs.assets(name), &BTreeMap::new(), &named).await?;
+
+        let present = if runs { present(cx, name).await } else { None };
+        let joined: Vec<_> = remote_controllers(&cluster).await?.into_keys().collect();
+        if present.is_none() && !joined.is_empty() {
+            return Err(CommandError::usage(format!("{} of other machines would keep their data", joined.join(", ")))
+                .hint("start all machines, or give up the lost ones with `kayak recover --lost`; nothing was changed"));
+        }
+        print_changes(cx, &backup, &objects, present.as_ref().map(|(_, index)| index))?;
+        drop(objects);
+        confirm(args.yes, &format!("Restore cluster `{name}` from this backup?"))?;
+        for node in joined {
+            report::note(&format!("`{node}` leaves etcd, and returns if it is a controller in the backup"));
+            remote::demote(&cluster, &node, args.run.timeout()).await?;
+        }
+        if let Some((members, _)) = present {
+            keep_present(cx, name, &members).await?;
+        }
+        Ok((rendering, named))
+    })?;
+    session.bring_up(rendering, &named, None)
+}
+
+/// Returns the given configuration, else that of the existing cluster, else the backup's.
+async fn configuration(
+    cx: &Context,
+    args: &ConfigArgs,
+    origin: &Origin,
+) -> Result<Configuration, CommandError> {
+    if args.config.is_some() {
+        // The backup has copies of the files that it names.
+        return Ok(Configuration { given: false, ..args.load(cx).await? });
+    }
+    let name = cx.cluster.as_ref().unwrap_or(&origin.cluster);
+    let name = kayak_core::config::cluster_name(name).map_err(CommandError::usage)?;
+    // The API may be the part that is lost.
+    let text = asset_dir::read_cluster(&cx.dirs.assets(&name))?
+        .map_or_else(|| origin.configuration.clone(), |kept| kept.source);
+    let mut configuration =
+        Configuration::parse(cx, args.counts().write_into(&text), "the cluster's configuration")?;
+    configuration.config.name = name;
+    Ok(configuration)
+}
+
+async fn render(
+    cx: &Context,
+    configuration: &Configuration,
+    backup: &Opened,
+) -> Result<Rendering, CommandError> {
+    let name = &configuration.config.name;
+    let kept = cx.dirs.assets(name);
+    let own = asset_dir::read_keys(&kept)?;
+    if !own.has_roots() {
+        return configuration.render_with(cx, backup.keys.clone(), None).await;
+    }
+    let keys = backup.manifest.origin.merge_keys(&backup.keys, name, own)?;
+    let mut rendering = configuration.render_with(cx, keys, None).await?;
+    rendering.assets.keep(&asset_dir::edited(&kept)?);
+    Ok(rendering)
+}
+
+fn named(cluster: &Cluster, backup: &Opened) -> Named {
+    let exists = |name: &String| cluster.nodes.iter().any(|node| node.name == *name);
+    let mut volumes = Vec::new();
+    for (from, archive) in &backup.volumes {
+        // The last node runs the pods of users.
+        let to = cluster.nodes.last().filter(|_| !exists(from)).map_or(from, |last| &last.name);
+        if to != from {
+            report::note(&format!(
+                "the volumes of `{from}` go to `{to}`; PersistentVolumes that name `{from}` must be created again"
+            ));
+        }
+        volumes.push((to.clone(), archive.clone()));
+    }
+    let recover = Recover {
+        stays: false,
+        etcd: Some(EtcdData::File(backup.sandbox.directory().join(SNAPSHOT))),
+        former_nodes: backup.manifest.origin.nodes.iter().filter(|node| !exists(node)).cloned().collect(),
+        volumes,
+    };
+    Named {
+        recover: Some(recover),
+        revert: [access::configuration().to_string()].into(),
+        ..Named::keeping_programs()
+    }
+}
+
+/// Returns `None` if etcd does not answer.
+async fn present(cx: &Context, name: &str) -> Option<(Members, Index)> {
+    let ask = async {
+        let members = etcd::members(cx, name).await?;
+        let index = members.most_advanced().await?.1.index().await?;
+        Ok::<_, CommandError>((members, index))
+    };
+    ask.await.inspect_err(|error| tracing::warn!("the present objects are unknown: {}", error.line())).ok()
+}
+
+/// Keeps a way back, for a restore of the wrong backup.
+async fn keep_present(cx: &Context, name: &str, members: &Members) -> Result<(), CommandError> {
+    let path = cx
+        .dirs
+        .cluster(name)
+        .join(format!("before-restore-{}.db", OffsetDateTime::now_utc().unix_timestamp()));
+    members.save_snapshot(path.as_ref()).await?;
+    report::note(&format!(
+        "the present objects are kept: `kayak recover --etcd-data {path}` returns to them"
+    ));
+    Ok(())
+}
+
+fn print_changes(
+    cx: &Context,
+    backup: &Opened,
+    objects: &Index,
+    present: Option<&Index>,
+) -> Result<(), CommandError> {
+    let changes = present.map(|present| Changes::between(present, objects));
+    let (location, time, volumes) =
+        (&backup.location, backup.manifest.time, Vec::from_iter(backup.volumes.keys()));
+    if cx.output == Output::Json {
+        return Ok(report::json(
+            &json!({ "event": "backup", "location": location, "time": time, "changes": changes, "volumes": volumes }),
+        )?);
+    }
+    report::data(&format!("`{location}` is of {}, and has {} objects", time_and_age(time), objects.len()));
+    match changes {
+        None => report::data("they replace all objects that the cluster may have"),
+        Some(Changes { created, reverted, deleted }) => {
+            for (sign, what, keys) in [
+                ('+', "come back", created),
+                ('~', "lose later changes", reverted),
+                ('-', "are deleted", deleted),
+            ] {
+                report::data(&format!("objects that {what}: {}", keys.len()));
+                keys.iter().take(LISTED).for_each(|key| report::data(&format!("  {sign} {key}")));
+                if keys.len() > LISTED {
+                    report::data("  … (`--output json` lists all)");
+                }
+            }
+        }
+    }
+    for node in volumes {
+        report::data(&format!("the volumes of `{node}` are replaced"));
+    }
+    Ok(())
+}
