@@ -40,6 +40,8 @@ pub enum BackupError {
     ReadBack(String),
     #[error("`{0}` exists already")]
     Exists(String),
+    #[error("the newest backup is unknown, because `{0}` has a date in the future")]
+    Future(String),
     #[error("there is no backup in `{0}`")]
     Empty(String),
     #[error("there are backups of several clusters; the newest ones are {}", .0.join(", "))]

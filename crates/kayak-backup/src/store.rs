@@ -9,10 +9,12 @@ use aws_lc_rs::digest::{Context, SHA256};
 use camino::{Utf8Path, Utf8PathBuf};
 use fs_err as fs;
 use kayak_core::backup::{LastBackup, S3_SCHEME};
+use kayak_core::join::CLOCK_SKEW;
 use kayak_core::object::hex;
 use kayak_core::pki::Secret;
 use rustix::fs::{Advice, fadvise};
 use tempfile::{NamedTempFile, TempPath};
+use time::OffsetDateTime;
 
 use crate::name::EXTENSION;
 use crate::s3::Bucket;
@@ -115,7 +117,11 @@ impl Store {
         let (file, location, mut found) = (self.file_name(name), self.location(name), Checksum::new());
         if let Some(bucket) = &self.bucket {
             bucket.upload(&file, &draft.file).await?;
-            bucket.download(&file, &mut found).await?;
+            if let Err(error) = bucket.download(&file, &mut found).await {
+                // The schedule would take it for a good one.
+                let _also_failed = bucket.delete(&file).await;
+                return Err(error);
+            }
         } else {
             draft.file.sync_all()?;
             // Read the disk, not the cache.
@@ -177,7 +183,13 @@ impl Store {
                 newest.values().map(|name| self.location(name)).collect(),
             ));
         }
-        newest.pop_first().map(|(_, name)| name).ok_or_else(|| BackupError::Empty(self.directory.to_string()))
+        match newest.pop_first() {
+            None => Err(BackupError::Empty(self.directory.to_string())),
+            Some((_, name)) if name.time > OffsetDateTime::now_utc().unix_timestamp() + CLOCK_SKEW => {
+                Err(BackupError::Future(self.location(&name)))
+            }
+            Some((_, name)) => Ok(name),
+        }
     }
 }
 

@@ -121,10 +121,14 @@ impl Origin {
     ) -> Result<KeyStore, NotRestorable> {
         let known: BTreeMap<_, _> = own.encryption_keys()?.into_iter().collect();
         let mut lines: Vec<_> = own.encryption_key()?.expose().lines().map(str::to_owned).collect();
+        // Keys are numbered by time, and the next rotation would encrypt with the newest.
+        let number = |id: &str| id.strip_prefix("kayak-")?.parse::<i64>().ok();
         for (id, key) in saved.encryption_keys()? {
             match known.get(&id) {
                 Some(same) if *same == key => {}
-                None if name == self.cluster => lines.push(format!("{id}:{}", key.expose())),
+                None if name == self.cluster && known.keys().any(|newer| number(newer) > number(&id)) => {
+                    lines.push(format!("{id}:{}", key.expose()));
+                }
                 _ => return Err(NotRestorable::OtherCluster),
             }
         }
@@ -165,5 +169,6 @@ mod tests {
             assert_eq!(merge("kayak", own).unwrap(), "kayak-9:new\nkayak-1:old");
         }
         assert_eq!((merge("kayak", "foreign"), merge("other", "kayak-9:foreign")), (None, None));
+        assert!(origin.merge_keys(&keys("kayak-10:forged"), "kayak", keys("kayak-9:own")).is_err());
     }
 }

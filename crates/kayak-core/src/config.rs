@@ -289,10 +289,9 @@ impl Config {
     /// The paths of this machine that the configuration names, each with its setting.
     pub fn machine_paths(&self) -> impl Iterator<Item = (&Utf8PathBuf, String)> {
         let nodes = self.nodes.iter().enumerate();
-        let of_nodes = nodes.flat_map(|(at, node)| {
+        nodes.flat_map(|(at, node)| {
             node.machine_paths().map(move |(path, field)| (path, format!("nodes[{at}].{field}")))
-        });
-        of_nodes.chain(self.backup.directory.iter().map(|path| (path, "backup.directory".to_owned())))
+        })
     }
 
     /// Parses and validates the text of a `cluster.yaml`. The error lists all findings.

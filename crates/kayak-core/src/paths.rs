@@ -71,7 +71,7 @@ pub const ETCD_REMOTE_MEMBERS_FILE: &str = "/etc/kubernetes/etcd/told.json";
 /// On controllers, if backups are configured: their [`Schedule`](crate::backup::Schedule).
 pub const BACKUP_SCHEDULE: &str = "/etc/kubernetes/static/pki/backup.json";
 /// The mount of `backup.directory`.
-pub const BACKUP_DIR: &str = "/var/backups/kayak";
+pub const BACKUP_DIR: &str = "/kayak-backups";
 /// The directories of PersistentVolumes, which a backup can contain.
 pub const VOLUMES_DIR: &str = "/var/volumes";
 /// Tar archives that the agent unpacks into [`VOLUMES_DIR`] before any pod starts.

@@ -76,7 +76,13 @@ impl ClusterHandle {
         let cluster = &self.assets.cluster;
         let settings = cluster.settings(node);
         let memory = settings.and_then(|settings| settings.memory.as_ref());
-        let backups = cluster.config.backup.directory.clone().filter(|_| node.role == Role::Controller);
+        // A lost disk for backups must not keep the cluster from starting.
+        let backups = cluster
+            .config
+            .backup
+            .directory
+            .clone()
+            .filter(|path| node.role == Role::Controller && path.is_dir());
         let network = match cluster.config.network.mode {
             NetworkMode::Host => NodeNetwork::Host,
             NetworkMode::Bridge => bridged(cluster, node),

@@ -117,7 +117,7 @@ mod tests {
             cluster: "home".into(),
             healthy: false,
             nodes: Vec::new(),
-            etcd: EtcdReport { leader: None, members: Vec::new() },
+            etcd: EtcdReport::default(),
             balancers: Vec::new(),
             vip: None,
             components: Vec::new(),

@@ -121,7 +121,7 @@ impl Executor<'_> {
                 self.put(node, ETCD_ORDER_FILE, FileContent::private(order.word())).await?;
             }
             Step::GiveEtcdData { node, file } => {
-                self.put(node, ETCD_SNAPSHOT_FILE, FileContent::CopyOf(file.clone())).await?
+                self.put(node, ETCD_SNAPSHOT_FILE, FileContent::CopyOf(file.clone())).await?;
             }
             Step::GiveVolumes { node, file } => {
                 let path = format!("{GIVEN_VOLUMES_DIR}/{}", file.file_name().unwrap_or_default());

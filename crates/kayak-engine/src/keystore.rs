@@ -193,6 +193,14 @@ fn purposes(usage: Usage) -> Vec<ExtendedKeyUsagePurpose> {
     }
 }
 
+/// Signs tokens with a new key from now on. Those of the former key stay valid.
+pub fn add_signing_key(store: &mut KeyStore) -> Result<(), KeyError> {
+    let mut new = new_service_account()?;
+    new.certificate += &store.service_account().map_err(KeyError::NoCa)?.certificate;
+    store.service_account = Some(new);
+    Ok(())
+}
+
 /// Holds a public key instead of a certificate: see [`KeyStore::service_account`].
 fn new_service_account() -> Result<Pair, KeyError> {
     let key = new_key(SERVICE_ACCOUNT)?;

@@ -9,12 +9,14 @@ use kayak_core::names::KUBE_CONTROLLER_MANAGER;
 use kayak_core::object::ObjectId;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::api::{self, ApiError};
 
 /// A controller manager ends when it could not renew its lease for 10 s.
 const LEADER_ENDS: Duration = Duration::from_secs(13);
+/// Less than the duration of the lease.
+const RETRY_FOR: Duration = Duration::from_secs(10);
 const RENEWAL: Duration = Duration::from_secs(1);
 
 /// Does `work` while no controller manager leads.
@@ -22,6 +24,7 @@ pub async fn without_controllers<T>(
     client: &kube::Client,
     work: impl Future<Output = T>,
 ) -> Result<T, ApiError> {
+    set_holder(client, "kayak").await?;
     let work = async {
         sleep(LEADER_ENDS).await;
         work.await
@@ -36,7 +39,13 @@ pub async fn without_controllers<T>(
 
 async fn hold(client: &kube::Client) -> Result<Infallible, ApiError> {
     loop {
-        set_holder(client, "kayak").await?;
+        let deadline = Instant::now() + RETRY_FOR;
+        while let Err(error) = set_holder(client, "kayak").await {
+            if Instant::now() > deadline {
+                return Err(error);
+            }
+            sleep(RENEWAL).await;
+        }
         sleep(RENEWAL).await;
     }
 }

@@ -140,6 +140,10 @@ impl Configuration {
             .map(|path| self.file(path, kept))
             .transpose()?
             .map(Secret::new);
+        if let Some(missing) = backup.directory.as_ref().filter(|path| self.given && !path.is_dir()) {
+            return Err(CommandError::usage(format!("`backup.directory: {missing}` does not exist"))
+                .hint("create or mount it; nothing was changed"));
+        }
         if let Some(destination) = backup.destination() {
             Recipients::public_keys(&backup.recipients)?;
             Store::new(&destination, credentials.as_ref())?;

@@ -281,7 +281,9 @@ fn data(error: &(dyn Error + Send + Sync + 'static)) -> Option<(Kind, &'static s
         BackupError::Damaged(_) => {
             (Kind::Usage, "use an older backup: `kayak backup list` lists them; nothing was changed")
         }
-        BackupError::SeveralClusters(_) => (Kind::Usage, "name one of them; nothing was changed"),
+        BackupError::SeveralClusters(_) | BackupError::Future(_) => {
+            (Kind::Usage, "name one of the files that `kayak backup list` prints; nothing was changed")
+        }
         BackupError::Location(_)
         | BackupError::Exists(_)
         | BackupError::Empty(_)

@@ -73,6 +73,8 @@ mod tests {
     use crate::cli::without_json;
 
     const WITH_JSON: &str = "\
+        backup get, backup keygen, backup list, backup show, restore, \
+        etcd adopt, etcd defrag, etcd members, etcd move-leader, etcd status, \
         audit, bundle build, bundle export, bundle import, bundle ls, bundle verify, certs renew, certs rotate-ca, config diff, \
         config edit, config schema, config show, config validate, disable, down, drill, enable, \
         image list, image load, image remove, join, kubeconfig, node add, node drain, node list, node ps, node reboot, \

@@ -265,6 +265,7 @@ mod tests {
             etcd: EtcdReport {
                 leader: Some("controller-0".into()),
                 members: vec![member("controller-0", true), member("controller-1", false)],
+                ..EtcdReport::default()
             },
             balancers: vec![
                 BalancerReport {
@@ -329,6 +330,8 @@ controller-1  running  ?      controller  10.0.0.2  v1.36.3  ?
 ETCD          ID                ROLE      HEALTHY  RAFT INDEX  BEHIND  SIZE
 controller-0  8e9e05c52164694d  leader    yes      1234        0       4.3 MB
 controller-1  8e9e05c52164694d  follower  yes      1234        0       4.3 MB
+
+last backup: none; see `kayak backup --help`
 
 LOAD BALANCER  READY API SERVERS  NOT READY
 controller-0   controller-0       controller-1 (connection refused)

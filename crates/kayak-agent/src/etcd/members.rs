@@ -133,7 +133,11 @@ impl Members {
         let partial = files::temporary_path(&path.with_file_name("snapshot"));
         let mut file =
             fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&partial)?;
-        self.snapshot(|bytes| file.write_all(bytes)).await?;
+        if let Err(error) = self.snapshot(|bytes| file.write_all(bytes)).await {
+            // It may have filled etcd's own disk.
+            files::remove(&partial)?;
+            return Err(error);
+        }
         file.sync_all()?;
         Ok(fs::rename(partial, path)?)
     }

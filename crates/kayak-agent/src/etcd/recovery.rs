@@ -60,13 +60,16 @@ impl MemberFiles {
         if self.order()? == Some(order) { files::remove(&self.order) } else { Ok(()) }
     }
 
-    /// Renames the data to `before`, and removes an older backup.
+    /// Renames the data to `before`, and older ones to `before-TIME`: a repeated recovery must not remove the original data.
     fn back_up_data(&self) -> io::Result<()> {
         let (member, before) = (self.member(), self.data_dir.join("before"));
         if !fs::exists(&member)? {
             return Ok(());
         }
-        files::remove(&before)?;
+        if fs::exists(&before)? {
+            let time = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
+            fs::rename(&before, self.data_dir.join(format!("before-{time}")))?;
+        }
         fs::rename(&member, &before)
     }
 

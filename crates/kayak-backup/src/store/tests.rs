@@ -44,12 +44,16 @@ async fn assert_store_works(store: &Store, scratch: &Utf8Path) {
     damaged.file.write_all(b"not what was written").unwrap();
     assert!(matches!(store.commit(damaged, &daily(4)).await, Err(BackupError::ReadBack(_))));
 
+    let future = daily(99_999);
+    save(store, scratch, &future, b"wrong clock").await.unwrap();
+    assert!(matches!(store.open(scratch).await, Err(BackupError::Future(_))));
+
     let foreign = name("home_b", Kind::Scheduled, 1);
     save(store, scratch, &foreign, b"foreign").await.unwrap();
     assert!(matches!(store.open(scratch).await, Err(BackupError::SeveralClusters(_))));
     store.prune(&daily(3), 2).await.unwrap();
-    assert_eq!(store.list().await.unwrap(), [foreign, manual, daily(2), daily(3), daily(9)]);
-    assert_eq!(store.files().await.unwrap().len(), 5);
+    assert_eq!(store.list().await.unwrap(), [foreign, manual, daily(2), daily(3), daily(9), future]);
+    assert_eq!(store.files().await.unwrap().len(), 6);
 }
 
 #[tokio::test]

@@ -74,6 +74,6 @@ mod tests {
             deleted: vec!["pods/n/new"],
         };
         assert_eq!(Changes::between(&now, &backup), changes);
-        assert_eq!(Vec::from_iter(count_by_resource(&backup).keys()), ["cats.x.io", "nodes", "pods"]);
+        assert_eq!(count_by_resource(&backup).keys().collect::<Vec<_>>(), ["cats.x.io", "nodes", "pods"]);
     }
 }

@@ -15,14 +15,13 @@ use crate::duration;
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct BackupSettings {
     /// Directory of this machine for the backups, best on another disk. Set either this or `s3`.
-    #[schemars(with = "Option<String>", example = "/mnt/backups")]
+    #[schemars(with = "Option<String>")]
     pub directory: Option<Utf8PathBuf>,
-    /// Bucket and prefix for the backups.
-    #[schemars(example = "s3://backups/home")]
+    /// Bucket and prefix for the backups, such as `s3://backups/home`.
     pub s3: Option<String>,
     /// File with `AWS_ACCESS_KEY_ID=…` and `AWS_SECRET_ACCESS_KEY=…`, and if needed `AWS_ENDPOINT_URL=…` and
     /// `AWS_REGION=…`, one a line. Its content is not stored in the API.
-    #[schemars(with = "Option<String>", example = "/root/s3.env")]
+    #[schemars(with = "Option<String>")]
     pub s3_credentials_file: Option<Utf8PathBuf>,
     /// Public keys in the format of `age`, as `kayak backup keygen` prints them. Each private key opens the backups.
     pub recipients: Vec<String>,
@@ -65,16 +64,16 @@ pub(super) fn problems(backup: &BackupSettings, problems: &mut Vec<Problem>) {
     };
     match (&backup.directory, &backup.s3) {
         (None, None) | (Some(_), Some(_)) => {
-            refuse("directory", "or `backup.s3` is needed", "set exactly one of them")
+            refuse("directory", "or `backup.s3` is needed", "set exactly one of them");
         }
         (Some(path), None) if !path.is_absolute() => {
-            refuse("directory", "is not an absolute path", "start with `/`")
+            refuse("directory", "is not an absolute path", "start with `/`");
         }
         (None, Some(url)) if !url.starts_with(S3_SCHEME) => {
-            refuse("s3", "names no bucket", "such as `s3://backups/home`")
+            refuse("s3", "names no bucket", "such as `s3://backups/home`");
         }
         (None, Some(_)) if backup.s3_credentials_file.is_none() => {
-            refuse("s3", "needs credentials", "set `s3CredentialsFile`")
+            refuse("s3", "needs credentials", "set `s3CredentialsFile`");
         }
         _ => {}
     }

@@ -114,6 +114,16 @@ pub(super) fn nodes(desired: &Desired<'_>, seen: &Observed) -> Option<Phase> {
     let mut steps: Vec<_> = stopped.iter().map(|node| Step::StopNode(node.name.clone())).collect();
     steps.push(Step::PrepareNetwork);
     steps.extend(others.iter().filter_map(|node| Step::write_files(node, seen)));
+    // Large files come before any order, since they may not fit on the disk.
+    steps.push(Step::CreateNode(name()));
+    steps.extend(Step::write_files(node, seen));
+    let order = match data {
+        EtcdData::Member(_) => Order::Alone,
+        EtcdData::File(file) => {
+            steps.push(Step::GiveEtcdData { node: name(), file: file.clone() });
+            Order::Restore
+        }
+    };
     steps.extend(
         volumes(desired)
             .cloned()
@@ -128,15 +138,6 @@ pub(super) fn nodes(desired: &Desired<'_>, seen: &Observed) -> Option<Phase> {
         let node = other.name.clone();
         [Step::CreateNode(node.clone()), Step::Order { node, order: Order::Discard }]
     }));
-    steps.push(Step::CreateNode(name()));
-    steps.extend(Step::write_files(node, seen));
-    let order = match data {
-        EtcdData::Member(_) => Order::Alone,
-        EtcdData::File(file) => {
-            steps.push(Step::GiveEtcdData { node: name(), file: file.clone() });
-            Order::Restore
-        }
-    };
     steps.extend([Step::Order { node: name(), order }, Step::StartNode(name())]);
     let gate = vec![Check::UnitsReady(name()), Check::Member(name())];
     Some(Phase { id: PhaseId::Nodes, steps, gate })

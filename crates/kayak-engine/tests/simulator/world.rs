@@ -167,7 +167,7 @@ impl Node {
     pub(crate) fn read(&self, path: &Utf8Path) -> Option<&[u8]> {
         match self.files.get(path)? {
             FileContent::Regular { bytes, .. } => Some(bytes),
-            FileContent::CopyOf(file) => std::fs::read(file).ok(),
+            FileContent::CopyOf(file) => Some(file.as_str().as_bytes()),
             FileContent::Link(target) => self.read(&path.parent()?.join(target)),
         }
     }

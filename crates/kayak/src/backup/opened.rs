@@ -27,7 +27,7 @@ pub struct SourceArgs {
     identity: Option<Utf8PathBuf>,
 
     /// A file with the passphrase, instead of a prompt
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", conflicts_with = "identity")]
     passphrase_file: Option<Utf8PathBuf>,
 
     #[command(flatten)]

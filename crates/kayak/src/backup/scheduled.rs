@@ -3,6 +3,8 @@
 //! Every controller looks at the destination, each a little later than the one before, and makes the backup if it is still
 //! missing. So the schedule depends on no particular node.
 
+use std::time::Duration;
+
 use camino::Utf8Path;
 use kayak_agent::etcd::Members;
 use kayak_backup::{Kind, Recipients, Store};
@@ -27,36 +29,36 @@ pub async fn run() -> Result<i64, CommandError> {
     if settings.directory.is_some() && Utf8Path::new(JOINED_CLUSTER).exists() {
         return Ok(every);
     }
+    if let Some(directory) = settings.directory.as_ref().filter(|_| !Utf8Path::new(BACKUP_DIR).exists()) {
+        return Err(CommandError::failed(format!(
+            "`{directory}` was missing when the node started; mount it, and run `kayak up`"
+        )));
+    }
     let credentials = given_files.get(S3_CREDENTIALS).cloned().map(Secret::new);
     let store = Store::new(settings.s3.as_deref().unwrap_or(BACKUP_DIR), credentials.as_ref())?;
     let (members, rank) = Members::of_node()?;
-    let due_backup = async || {
+    let next = async || {
         let roots = asset_dir::read_tls(&Utf8Path::new(SECRETS_DIR).join(PKI))?;
         let backup = Backup::new(origin.clone(), Kind::Scheduled, &roots, given_files.clone())?;
-        let left = backup
-            .name
-            .series(store.list().await?)
-            .first()
-            .map_or(0, |last| last.time + every - backup.name.time);
-        Ok::<_, CommandError>(if left > 0 { Err(left) } else { Ok(backup) })
+        let last = backup.name.series(store.list().await?).first().map(|last| last.time);
+        Ok::<_, CommandError>((last.map_or(0, |last| last + every - backup.name.time), backup))
     };
-    if let Err(left) = due_backup().await? {
-        return Ok(left);
+    let (mut left, mut backup) = next().await?;
+    if left <= 0 {
+        let turn = TURN.min(every / 4) * i64::try_from(rank)?;
+        tokio::time::sleep(Duration::from_secs(turn.unsigned_abs())).await;
+        (left, backup) = next().await?;
     }
-    tokio::time::sleep(time::Duration::seconds(TURN.min(every / 4) * i64::try_from(rank)?).unsigned_abs())
-        .await;
-    let backup = match due_backup().await? {
-        Ok(backup) => backup,
-        Err(left) => return Ok(left),
-    };
-
-    let draft = store.begin(&backup.name, "/var".into()).await?;
-    let writer = backup.write(draft, &Recipients::public_keys(&settings.recipients)?, &members).await?;
-    let mut stored = store.commit(writer.finish()?, &backup.name).await?;
-    if let Some(directory) = &settings.directory {
-        stored.location = directory.join(backup.name.to_string()).into();
+    if left <= 0 {
+        let draft = store.begin(&backup.name, "/var".into()).await?;
+        let writer = backup.write(draft, &Recipients::public_keys(&settings.recipients)?, &members).await?;
+        let mut stored = store.commit(writer.finish()?, &backup.name).await?;
+        if let Some(directory) = &settings.directory {
+            stored.location = directory.join(backup.name.to_string()).into();
+        }
+        record(&members, &stored).await;
+        left = every;
     }
-    record(&members, &stored).await;
     store.prune(&backup.name, settings.keep).await?;
-    Ok(every)
+    Ok(left)
 }

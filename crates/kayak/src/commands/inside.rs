@@ -161,7 +161,7 @@ pub fn run(cx: &Context, command: InsideCommand) -> Result<ExitCode, CommandErro
         }
         InsideCommand::UpdatePrograms => block_on(async { Ok(programs::update(std::io::stdin()).await?) })?,
         InsideCommand::ScheduledBackup => {
-            report::data(&block_on(crate::backup::scheduled::run())?.to_string())
+            report::data(&block_on(crate::backup::scheduled::run())?.to_string());
         }
         InsideCommand::Probe(args) => block_on(async { Ok(probe::run(args.into()).await?) })?,
         InsideCommand::Pods { tail } => {

@@ -5,12 +5,13 @@ use kayak_agent::etcd::Members;
 use kayak_core::access;
 use kayak_core::backup::{Changes, Index, Origin};
 use kayak_core::cluster::Cluster;
+use kayak_core::pki::Authority;
 use kayak_core::plan::{EtcdData, Named, Recover};
 use kayak_engine::cluster::ClusterHandle;
 use kayak_engine::reconcile::decide;
 use kayak_engine::recover::remote_controllers;
 use kayak_engine::sandbox::SNAPSHOT;
-use kayak_engine::{asset_dir, remote};
+use kayak_engine::{asset_dir, keystore, remote};
 use serde_json::json;
 use time::OffsetDateTime;
 
@@ -91,13 +92,18 @@ pub fn run(cx: &Context, args: &RestoreArgs) -> Result<ExitCode, CommandError> {
         print_changes(cx, &backup, &objects, present.as_ref().map(|(_, index)| index))?;
         drop(objects);
         confirm(args.yes, &format!("Restore cluster `{name}` from this backup?"))?;
-        for node in joined {
-            report::note(&format!("`{node}` leaves etcd, and returns if it is a controller in the backup"));
-            remote::demote(&cluster, &node, args.run.timeout()).await?;
-        }
         if let Some((members, _)) = present {
             keep_present(cx, name, &members).await?;
         }
+        for node in joined {
+            report::note(&format!("`{node}` leaves etcd, and returns if it is a controller in the backup"));
+            let demoted = remote::demote(&cluster, &node, args.run.timeout()).await;
+            demoted.map_err(|error| {
+                CommandError::from(error)
+                    .hint("this needs an API that accepts writes: run `kayak recover` first")
+            })?;
+        }
+
         Ok((rendering, named))
     })?;
     session.bring_up(rendering, &named, None)
@@ -133,7 +139,17 @@ async fn render(
     let kept = cx.dirs.assets(name);
     let own = asset_dir::read_keys(&kept)?;
     if !own.has_roots() {
-        return configuration.render_with(cx, backup.keys.clone(), None).await;
+        // Backups are named after this key. A copy of a cluster must not displace those of the original.
+        let mut keys = backup.keys.clone();
+        keystore::add_signing_key(&mut keys)?;
+        // It runs as root, and anyone who has the public key can write a backup.
+        report::note(&format!("the cluster is created with this configuration:\n{}", configuration.source));
+        return configuration.render_with(cx, keys, None).await;
+    }
+    if own.pairs.get(Authority::Kubernetes.id()) != backup.keys.pairs.get(Authority::Kubernetes.id()) {
+        report::note(
+            "the backup has another CA: it is from before `kayak certs rotate-ca`, or of another cluster",
+        );
     }
     let keys = backup.manifest.origin.merge_keys(&backup.keys, name, own)?;
     let mut rendering = configuration.render_with(cx, keys, None).await?;
@@ -149,7 +165,7 @@ fn named(cluster: &Cluster, backup: &Opened) -> Named {
         let to = cluster.nodes.last().filter(|_| !exists(from)).map_or(from, |last| &last.name);
         if to != from {
             report::note(&format!(
-                "the volumes of `{from}` go to `{to}`; PersistentVolumes that name `{from}` must be created again"
+                "the volumes of `{from}` go to `{to}`; PersistentVolumes that name `{from}` must be created again, and of two directories with one name, one goes to `.kayak-before-*`"
             ));
         }
         volumes.push((to.clone(), archive.clone()));
@@ -198,7 +214,7 @@ fn print_changes(
 ) -> Result<(), CommandError> {
     let changes = present.map(|present| Changes::between(present, objects));
     let (location, time, volumes) =
-        (&backup.location, backup.manifest.time, Vec::from_iter(backup.volumes.keys()));
+        (&backup.location, backup.manifest.time, backup.volumes.keys().collect::<Vec<_>>());
     if cx.output == Output::Json {
         return Ok(report::json(
             &json!({ "event": "backup", "location": location, "time": time, "changes": changes, "volumes": volumes }),
@@ -220,6 +236,9 @@ fn print_changes(
                 }
             }
         }
+    }
+    if volumes.is_empty() {
+        report::data("no volumes are restored; backups that have them are named `…_volumes.age`");
     }
     for node in volumes {
         report::data(&format!("the volumes of `{node}` are replaced"));

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::adopt::assert_other_etcd_is_adopted;
 use crate::cluster::{Cluster, FIRST, Running, empty_directory, eventually, expect, kayak, succeed};
-use crate::measure::record;
+use crate::measure::{record, timed};
 use crate::status::wait_until_healthy;
 use crate::web;
 use crate::writer::{Writer, Written, without_failed_requests};
@@ -130,7 +130,9 @@ pub fn cluster_returns_to_its_backup() {
     );
 
     let saved = Saved::then_damaged(&cluster, &vault, FIRST);
-    expect(0, &mut kayak(&saved.arguments(&["backup", "get"], &["secret/precious"])), &[WORD]);
+    timed("(one object of a backup)", || {
+        expect(0, &mut kayak(&saved.arguments(&["backup", "get"], &["secret/precious"])), &[WORD])
+    });
     cluster.expect(2, &vault.restore(&[]), &["- configmaps/default/later", "nothing was changed"]);
     std::fs::write(&scheduled, &bytes[..bytes.len() - 1]).unwrap();
     cluster.expect(2, &vault.restore(&["--yes"]), &["truncated"]);
@@ -188,6 +190,6 @@ pub fn three_controllers_are_restored_in_place_and_on_one_new_node() {
     cluster.kubectl(&["create", "configmap", "later"]);
     let printed = saved.restore(&cluster, FIRST, &[]);
     let undo = printed.split('`').find_map(|part| part.strip_prefix("kayak recover --etcd-data ")).unwrap();
-    cluster.kayak(&["recover", "--yes", "--etcd-data", undo]);
+    timed("(undoing a restore)", || cluster.kayak(&["recover", "--yes", "--etcd-data", undo]));
     cluster.kubectl(&["get", "configmap", "later"]);
 }

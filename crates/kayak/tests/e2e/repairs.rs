@@ -151,7 +151,15 @@ pub fn deleted_node_is_registered_again(cluster: &Cluster) {
         let serves = instances.iter().any(|it| it.ready && is_checkpoint(&it.pod));
         if serves { Ok(()) } else { Err(format!("{instances:?}")) }
     });
-    cluster.expect(0, &["recover", "--yes"], &["has no label", "(`kayak up` fixes it)"]);
+    eventually("the cause in the status", || {
+        let status = show(&cluster.command(&["status"]).output().unwrap());
+        if status.contains("has no label") && status.contains("(`kayak up` fixes it)") {
+            Ok(())
+        } else {
+            Err(status)
+        }
+    });
+    cluster.kayak(&["recover", "--yes"]);
     assert_repaired(cluster);
     // The kubelet rejected the pods that need the label. Their controllers have replaced them, but keep them.
     cluster.kube_system(&["delete", "pods", "--field-selector=status.phase=Failed"]);

@@ -144,11 +144,23 @@ fn assert_components_have_their_settings(cluster: &Cluster) {
 fn assert_node_has_its_settings(cluster: &Cluster) {
     let kubelet = cluster.kubectl(&["get", "--raw", "/api/v1/nodes/controller-0/proxy/configz"]);
     assert!(kubelet.contains("\"maxPods\":50"), "{kubelet}");
-    let path = r"jsonpath={.metadata.labels.example\.com/disk} {.spec.taints[*].key}";
-    assert_eq!(cluster.kubectl(&["get", "node", FIRST, "-o", path]), "ssd example.com/quiet");
+    let path = r"jsonpath={.metadata.labels.example\.com/disk}";
+    assert_eq!(cluster.kubectl(&["get", "node", FIRST, "-o", path]), "ssd");
+    assert_eq!(own_taints(cluster), "example.com/quiet");
     assert_eq!(memory_limit(cluster, FIRST), "6442450944");
     let capacity = ["get", "node", FIRST, "-o", "jsonpath={.status.capacity.memory}"];
     assert_eq!(cluster.kubectl(&capacity), "6Gi", "the scheduler must not use more than the limit");
+}
+
+/// Kubernetes adds taints with other effects for some seconds after a kubelet has started.
+fn own_taints(cluster: &Cluster) -> String {
+    cluster.kubectl(&[
+        "get",
+        "node",
+        FIRST,
+        "-o",
+        "jsonpath={.spec.taints[?(@.effect=='PreferNoSchedule')].key}",
+    ])
 }
 
 /// Adds a flag of etcd to the configuration of a cluster.
@@ -179,7 +191,7 @@ fn assert_taints_follow_the_configuration(cluster: &Cluster) {
     let up_with = |taints: &str| {
         cluster.write_config(&config.replace(TAINT, taints));
         cluster.up();
-        cluster.kubectl(&["get", "node", FIRST, "-o", "jsonpath={.spec.taints[*].key}"])
+        own_taints(cluster)
     };
     cluster.kubectl(&["taint", "node", FIRST, "example.com/quiet-"]);
     let more = "{ key: example.com/more, effect: PreferNoSchedule }";

@@ -91,7 +91,9 @@ impl Directory {
             file.set_permissions(Permissions::from_mode(mode)).map(|()| file)
         };
         let fill = |mut file: File, from: &mut dyn io::Read| {
-            io::copy(from, &mut file).and_then(|_| file.sync_data())
+            let written = io::copy(from, &mut file).and_then(|_| file.sync_data());
+            // A part of a large file would keep the disk full.
+            written.or_else(|error| file.set_len(0).and(Err(error)))
         };
         match content {
             FileContent::Link(target) => symlinkat(target.as_std_path(), &parent, PARTIAL)?,

@@ -78,7 +78,7 @@ pub fn run(cx: &Context, args: &AdoptArgs) -> Result<(), CommandError> {
         }
         // They would delete objects whose owners are not copied yet, and release volumes whose claims are not.
         progress.now("pause the controllers");
-        let adopted = without_controllers(cluster.client(), copy).await??;
+        let adopted = Box::pin(without_controllers(cluster.client(), copy)).await??;
         progress.step("encrypt the Secrets", encrypt_again(cluster.client())).await?;
         Ok(adopted)
     })?;

@@ -114,7 +114,7 @@ fn write_config_maps(cluster: &Cluster, address: SocketAddr, prefix: &str, count
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
         let client = &etcd::Client::new(address, FIRST, &Credentials { ca: file("etcd-ca.crt"), identity });
         let put = |(name, object): (String, Value)| async move {
-            client.put(format!("{prefix}/{name}"), object.to_string()).await.unwrap()
+            client.put(format!("{prefix}/{name}"), object.to_string()).await.unwrap();
         };
         stream::iter(objects).for_each_concurrent(32, put).await;
     });

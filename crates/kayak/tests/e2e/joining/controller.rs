@@ -140,6 +140,8 @@ impl Machines {
         let (mirror, etcd) = (format!("pod/etcd-{GUEST}"), "jsonpath={.spec.containers[0].args}");
         self.cluster
             .wait_for(&["-n", "kube-system", "get", &mirror, "-o", etcd], |it| it.contains("max-wals=3"));
+        // Copies the node's new files into the assets of its machine.
+        self.guest.kayak(&["resume"]);
         self.wait_for_both_controllers();
     }
 
