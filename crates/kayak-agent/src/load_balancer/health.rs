@@ -41,7 +41,8 @@ pub(super) const LOCAL: CheckPolicy = CheckPolicy {
     unready_interval_for: Duration::MAX,
     slow_after: Duration::from_secs(1),
     timeout: Duration::from_secs(1),
-    dead_timeout: Duration::from_secs(1),
+    // On an overloaded node every answer takes seconds. The instance must not count as gone for that.
+    dead_timeout: Duration::from_secs(8),
     dead_after: Duration::from_secs(2),
     failed_after: Duration::from_secs(1),
     is_frontend: false,
@@ -188,6 +189,20 @@ mod tests {
             let ready = verdict.reason.is_none();
             let pause = verdict.pause.as_millis();
             assert_eq!((ready, verdict.established, pause), *expected, "at {ended}");
+        }
+    }
+
+    #[test]
+    fn slow_instance_keeps_its_clients() {
+        let (mut health, mut now, mut timeout) = (Health::new(LOCAL), Instant::now(), LOCAL.timeout);
+        let takes = Duration::from_secs(4);
+        for _ in 0..50 {
+            let result =
+                if takes <= timeout { CheckResult::Ready } else { CheckResult::NoAnswer(String::new()) };
+            let ended = now + takes.min(timeout);
+            let verdict = health.judge(result, now, ended);
+            assert_ne!(verdict.established, Established::Close);
+            (now, timeout) = (ended + verdict.pause, verdict.timeout);
         }
     }
 
