@@ -16,6 +16,7 @@ use kayak_core::object::short_digest;
 use kayak_core::paths::{AGENT_KUBECONFIG, CA_FILE, KUBELET_KUBECONFIG, KUBELET_PKI};
 use kube::Client;
 use kube::api::{Api, Patch, PatchParams};
+use kube::config::Kubeconfig;
 use kube::runtime::watcher;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
@@ -92,7 +93,6 @@ async fn follow(node: &str, status_store: &StatusStore) -> Result<(), AuthorityE
 
 /// Writes the CA into all files that contain it. Returns whether it is another one.
 fn adopt(root: &Path, ca: &str) -> io::Result<bool> {
-    const DATA: &str = "certificate-authority-data: ";
     let path = |path: &str| root.join(path.trim_start_matches('/'));
     if files::read_if_exists(&path(CA_FILE))?.is_some_and(|former| former == ca.as_bytes()) {
         return Ok(false);
@@ -100,11 +100,12 @@ fn adopt(root: &Path, ca: &str) -> io::Result<bool> {
     for kubeconfig in [KUBELET_KUBECONFIG, AGENT_KUBECONFIG].map(path) {
         let Some(text) = files::read_if_exists(&kubeconfig)? else { continue };
         let text = String::from_utf8_lossy(&text);
-        let lines = text.lines().map(|line| match line.split_once(DATA) {
-            Some((before, _)) => format!("{before}{DATA}{}\n", BASE64.encode(ca)),
-            None => format!("{line}\n"),
-        });
-        files::write_private(&kubeconfig, lines.collect::<String>().as_bytes())?;
+        let parsed = Kubeconfig::from_yaml(&text).map_err(io::Error::other)?;
+        let former = parsed.clusters.into_iter().find_map(|named| named.cluster?.certificate_authority_data);
+        let former =
+            former.ok_or_else(|| io::Error::other(format!("`{}` has no CA", kubeconfig.display())))?;
+        // The rest stays as kayak has rendered it.
+        files::write_private(&kubeconfig, text.replace(&former, &BASE64.encode(ca)).as_bytes())?;
     }
     // Last, so that an interruption is repeated.
     files::write_private(&path(CA_FILE), ca.as_bytes())?;
@@ -162,7 +163,7 @@ mod tests {
         let path = |path: &str| root.path().join(path.trim_start_matches('/'));
         let kubeconfig = |ca: &str| {
             format!(
-                "clusters:\n- cluster:\n    certificate-authority-data: {}\n    server: a\n",
+                "clusters:\n- name: a\n  cluster:\n    certificate-authority-data: >-\n      {}\n    server: a\n",
                 BASE64.encode(ca)
             )
         };
