@@ -42,7 +42,7 @@ pub(super) const LOCAL: CheckPolicy = CheckPolicy {
     slow_after: Duration::from_secs(1),
     timeout: Duration::from_secs(1),
     // On an overloaded node every answer takes seconds. The instance must not count as gone for that.
-    dead_timeout: Duration::from_secs(8),
+    dead_timeout: Duration::from_secs(4),
     dead_after: Duration::from_secs(2),
     failed_after: Duration::from_secs(1),
     is_frontend: false,
@@ -195,7 +195,7 @@ mod tests {
     #[test]
     fn slow_instance_keeps_its_clients() {
         let (mut health, mut now, mut timeout) = (Health::new(LOCAL), Instant::now(), LOCAL.timeout);
-        let takes = Duration::from_secs(4);
+        let takes = Duration::from_secs(3);
         for _ in 0..50 {
             let result =
                 if takes <= timeout { CheckResult::Ready } else { CheckResult::NoAnswer(String::new()) };

@@ -44,20 +44,21 @@ pub(super) async fn run(
 ) {
     let mut health = Health::new(policy);
     let mut connection = None;
-    let (mut ready, mut timeout) = (false, policy.timeout);
+    let (mut ready, mut timeout, mut established) = (false, policy.timeout, Established::Keep);
     loop {
         let started = Instant::now();
         let result = {
             let check = Check { address, is_frontend: policy.is_frontend, ready, timeout };
             let check = prober.check(&check, &mut connection);
             tokio::pin!(check);
-            if let Ok(result) = tokio::time::timeout(policy.slow_after, &mut check).await {
-                result
-            } else {
-                if ready {
-                    pool.set_ready(&id, Some(&no_answer_within(policy.slow_after)));
+            loop {
+                match tokio::time::timeout(policy.slow_after, &mut check).await {
+                    Ok(result) => break result,
+                    Err(_) if ready => pool.set_ready(&id, Some(&no_answer_within(policy.slow_after))),
+                    // Another backend may have become ready during this long check.
+                    Err(_) if established == Established::Move => pool.move_connections(&id),
+                    Err(_) => {}
                 }
-                check.await
             }
         };
         let verdict = health.judge(result, started, Instant::now());
@@ -71,7 +72,7 @@ pub(super) async fn run(
             prober.restart(&id).await;
             health = Health::new(policy);
         }
-        (ready, timeout) = (verdict.reason.is_none(), verdict.timeout);
+        (ready, timeout, established) = (verdict.reason.is_none(), verdict.timeout, verdict.established);
         tokio::time::sleep(verdict.pause).await;
     }
 }
