@@ -219,6 +219,8 @@ async fn connect(
     let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address))
         .await
         .unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()))
+        // Otherwise requests may wait 40 ms for an acknowledgement.
+        .and_then(|stream| stream.set_nodelay(true).map(|()| stream))
         .map_err(|source| HttpError::Connect { address, source })?;
     // Reads the certificates for each connection, since they are renewed.
     let tls = TlsClient::new(&server_name, ca, identity).map_err(HttpError::Tls)?;
