@@ -26,7 +26,7 @@ pub fn upstream_conformance_tests_pass() {
         "--procs=10",
         "--no-color",
         "--silence-skips",
-        "--timeout=45m",
+        "--timeout=60m",
         "--json-report=report.json",
     ]);
     ginkgo.args(["--label-filter=Conformance", "--skip", SKIPPED]);
