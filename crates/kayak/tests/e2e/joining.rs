@@ -168,7 +168,12 @@ impl Machines {
         let words =
             ["its certificate has expired", "join 10.253.62.1:6443", "kayak token create --controller"];
         self.guest.expect(1, &["resume"], &words);
-        self.guest.kayak(&Self::join(&self.token(&["--controller"]), &[]));
+        let token = self.token(&["--controller"]);
+        // The node ran a moment ago, so its name is taken until its lease ends.
+        eventually("the node's name", || {
+            let output = self.guest.command(&Self::join(&token, &[])).output().unwrap();
+            if output.status.success() { Ok(()) } else { Err(show(&output)) }
+        });
         self.wait_until_ready("True");
         assert!(disk.join("mine").exists(), "the node keeps its data");
         self.guest.kayak(&["stop"]);
