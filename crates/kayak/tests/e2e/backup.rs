@@ -164,6 +164,7 @@ pub fn three_controllers_are_restored_in_place_and_on_one_new_node() {
             assert!(cluster.kayak(&["etcd", "defrag"]).lines().last().unwrap().starts_with(node));
         }
         vault.next_scheduled(&vault.next_scheduled(""));
+        assert_other_etcd_is_adopted(&cluster);
     });
     cluster.cut_power(&[FIRST]);
     vault.next_scheduled(&vault.next_scheduled(""));
