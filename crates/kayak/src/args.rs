@@ -11,6 +11,8 @@ use kayak_core::plan::{Named, PhaseId};
 #[derive(Default, clap::Args)]
 pub struct ConfigArgs {
     /// The cluster's configuration; by default the one that the cluster was last brought up with
+    ///
+    /// `-` reads standard input.
     #[arg(short, long, value_name = "FILE")]
     pub config: Option<Utf8PathBuf>,
 

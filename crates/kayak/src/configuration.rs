@@ -1,6 +1,8 @@
 //! The configuration of a cluster, and the assets rendered from it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::LazyLock;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_backup::{Recipients, Store};
@@ -51,7 +53,8 @@ impl ConfigArgs {
     pub async fn load(&self, cx: &Context) -> Result<Configuration, CommandError> {
         let counts = self.counts();
         if let Some(path) = &self.config {
-            let text = read(path).map_err(CommandError::of_usage)?;
+            let text =
+                if path == "-" { standard_input() } else { read(path) }.map_err(CommandError::of_usage)?;
             return Ok(Configuration {
                 given: true,
                 ..Configuration::parse(cx, counts.write_into(&text), path.as_str())?
@@ -203,6 +206,19 @@ fn interrupted(place: &str) -> CommandError {
         "to return to the one that {place} has: `kayak config show >FILE`, then `kayak up --config FILE`; \
          nothing was changed"
     ))
+}
+
+/// An empty text is refused: a command before the pipe may have failed, and the defaults would replace all settings.
+fn standard_input() -> Result<String, CommandError> {
+    // Commands may load their configuration twice.
+    static TEXT: LazyLock<io::Result<String>> = LazyLock::new(|| io::read_to_string(io::stdin()));
+    match &*TEXT {
+        Ok(text) if text.trim().is_empty() => {
+            Err(CommandError::usage("standard input is empty").hint("`{}` stands for all defaults"))
+        }
+        Ok(text) => Ok(text.clone()),
+        Err(error) => Err(CommandError::usage(format!("failed to read standard input: {error}"))),
+    }
 }
 
 /// Reads a file that the user named.

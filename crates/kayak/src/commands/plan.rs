@@ -22,6 +22,10 @@ pub struct PlanArgs {
     #[arg(short, long)]
     diff: bool,
 
+    /// Exit with 3 instead of 0 if there is something to do
+    #[arg(long)]
+    detailed_exitcode: bool,
+
     /// Write the plan to a file for `up --plan FILE`
     #[arg(short = 'o', long, value_name = "FILE")]
     out: Option<Utf8PathBuf>,
@@ -32,9 +36,10 @@ pub fn run(cx: &Context, args: &PlanArgs) -> Result<ExitCode, CommandError> {
     block_on(async {
         let configuration = args.config.load(cx).await?;
         let decision = plan::show(cx, &configuration, &named, args.diff).await?;
+        let code = if args.detailed_exitcode && !decision.plan.is_empty() { 3 } else { 0 };
         if let Some(path) = &args.out {
             PlanFile::new(configuration, named, decision).write(path)?;
         }
-        Ok(ExitCode::SUCCESS)
+        Ok(code.into())
     })
 }

@@ -15,6 +15,7 @@ use crate::status_text::{lines, metrics};
 ///
 /// Works with nodes or the API down: kayak asks each node and its container runtime directly, with a timeout.
 /// Unknown values are shown as `?` (null in JSON), with the reason. Exits with 0 if the cluster is healthy, else with 1.
+/// If there is no such cluster, exits with 2, and `cluster` is null in JSON.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   kayak status --watch
@@ -32,6 +33,11 @@ pub struct StatusArgs {
 
 pub fn run(cx: &Context, args: &StatusArgs) -> Result<ExitCode, CommandError> {
     require_root()?;
+    let exists =
+        cx.dirs.clusters().iter().any(|name| cx.cluster.as_ref().is_none_or(|chosen| chosen == name));
+    if !exists && cx.output == Output::Json {
+        report::json(&serde_json::json!({ "cluster": null, "healthy": false }))?;
+    }
     let name = cx.cluster_name()?;
     block_on(async {
         let cluster = cx.open(&name).await?;

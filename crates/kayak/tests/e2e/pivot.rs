@@ -5,7 +5,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use crate::client::{Client, Poller};
-use crate::cluster::{Cluster, FIRST, Running, eventually};
+use crate::cluster::{Cluster, FIRST, Running, eventually, expect, kayak, scratch};
 use crate::measure::assert_within;
 
 /// Its network is that of clients in pods.
@@ -58,6 +58,19 @@ pub fn second_up_changes_nothing(cluster: &Cluster) {
     let start = Instant::now();
     cluster.assert_up_changes_nothing();
     assert_within("the second `up`", start.elapsed(), Duration::from_secs(10));
+    // What automation relies on.
+    let changed = scratch().join("changed.yaml");
+    std::fs::write(&changed, cluster.read_config() + "podSecurity: baseline\n").unwrap();
+    for (code, file) in [(0, cluster.config()), (3, changed.to_str().unwrap()), (2, "/dev/null")] {
+        expect(
+            code,
+            cluster
+                .command(&["plan", "--detailed-exitcode", "-c", "-"])
+                .stdin(std::fs::File::open(file).unwrap()),
+            &[],
+        );
+    }
+    expect(2, &mut kayak(&["--cluster=e2e-none", "status", "--output=json"]), &[r#""cluster":null"#]);
 }
 
 /// Components that answer late must not be taken for hung ones.
