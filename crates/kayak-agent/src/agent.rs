@@ -31,9 +31,9 @@ use crate::supervise::Supervisor;
 use crate::tasks::TaskGroups;
 use crate::vip::Vip;
 use crate::{
-    address, approver, backups, certificates, checkpoint, etcd, images, leases, load_balancer, nat_exemption,
-    pod_network, prepare, programs, registration, remote_members, replicas, role, settings, status, vip,
-    volumes,
+    address, approver, backups, certificates, checkpoint, etcd, images, leases, load_balancer, metrics,
+    nat_exemption, pod_network, prepare, programs, registration, remote_members, replicas, role, services,
+    settings, status, vip, volumes,
 };
 
 const OPEN_FILES: u64 = 65_536;
@@ -241,6 +241,15 @@ impl Agent {
         tasks.ensure("registration", config.name.clone(), |node, tasks| {
             tasks.spawn(registration::run(node.clone(), status_store.clone()));
         });
+        tasks.ensure("services", services::Settings::of(config), |settings, tasks| {
+            tasks.spawn(services::run(settings.clone(), status_store.clone()));
+        });
+        tasks.ensure("metrics", config.metrics.then(|| config.clone()), |config, tasks| {
+            status_store.resolved(metrics::SUBJECT);
+            if let Some(config) = config {
+                tasks.spawn(metrics::run(config.clone(), status_store.clone()));
+            }
+        });
         tasks.ensure("checkpointed pods", config.clone(), |config, tasks| {
             tasks.spawn(checkpoint::keep_user_pods(config.clone(), status_store.clone()));
         });
@@ -274,10 +283,12 @@ impl Agent {
                 status_store.etcd(None);
                 status_store.etcd_conditions(Vec::new());
                 status_store.resolved(backups::SUBJECT);
+                status_store.resolved(services::controller::SUBJECT);
                 return;
             };
             let kubeconfig = &config.kubeconfig;
             let member = etcd::LocalMember::new(&config.name, &controller.etcd);
+            tasks.spawn(services::controller::run(config.clone(), member.client(), status_store.clone()));
             tasks.spawn(member.run((config.address, ETCD_CLIENT_PORT).into(), status_store.clone()));
             tasks.spawn(remote_members::run(config.clone(), controllers.clone(), status_store.clone()));
             // If machines may join, only the API knows the number of controllers.

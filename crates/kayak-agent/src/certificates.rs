@@ -21,7 +21,7 @@ const CHECK_INTERVAL: Duration = Duration::from_hours(1);
 const CLOCK_INTERVAL: Duration = Duration::from_mins(1);
 
 #[derive(Debug, thiserror::Error)]
-enum CertificateError {
+pub(crate) enum CertificateError {
     #[error(transparent)]
     Read(#[from] TlsError),
     #[error("failed to parse the certificate in `{path}`")]
@@ -98,12 +98,16 @@ pub(crate) async fn run(is_controller: bool, status_store: StatusStore) {
     }
 }
 
-/// Returns when the certificate expires.
-fn check(path: &str, now: OffsetDateTime) -> Result<OffsetDateTime, CertificateError> {
+pub(crate) fn expiry(path: &str) -> Result<OffsetDateTime, CertificateError> {
     let certificates = tls::certificates(path.as_ref())?;
     let (_, certificate) = X509Certificate::from_der(&certificates[0])
         .map_err(|source| CertificateError::Parse { path: path.to_owned(), source })?;
-    let expiry = certificate.validity().not_after.to_datetime();
+    Ok(certificate.validity().not_after.to_datetime())
+}
+
+/// Returns when the certificate expires, unless it has expired.
+fn check(path: &str, now: OffsetDateTime) -> Result<OffsetDateTime, CertificateError> {
+    let expiry = expiry(path)?;
     if expiry <= now {
         return Err(CertificateError::Expired { path: path.to_owned(), day: expiry.date() });
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1::{self, SendRequest};
-use hyper::{Request, StatusCode};
+use hyper::{HeaderMap, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -93,17 +93,22 @@ impl Connection {
         Ok(Self { host, sender })
     }
 
-    async fn send(&mut self, path: &str) -> Result<hyper::Response<Incoming>, HttpError> {
-        let request = Request::get(path)
+    pub(crate) async fn send(
+        &mut self,
+        path: &str,
+        headers: HeaderMap,
+    ) -> Result<hyper::Response<Incoming>, HttpError> {
+        let mut request = Request::get(path)
             .header("Host", &self.host)
             .body(Empty::new())
             .map_err(|source| HttpError::Path { path: path.to_owned(), source })?;
+        request.headers_mut().extend(headers);
         self.sender.ready().await.map_err(HttpError::Send)?;
         self.sender.send_request(request).await.map_err(HttpError::Send)
     }
 
     pub(crate) async fn get(&mut self, path: &str) -> Result<Response, HttpError> {
-        let response = self.send(path).await?;
+        let response = self.send(path, HeaderMap::new()).await?;
         let status = response.status();
         let body = Limited::new(response.into_body(), BODY_LIMIT).collect().await.map_err(HttpError::Read)?;
         Ok(Response { status, body: String::from_utf8_lossy(&body.to_bytes()).into_owned() })
@@ -130,7 +135,7 @@ pub(crate) async fn download(
 ) -> Result<(), HttpError> {
     let stalled = |_| HttpError::Timeout { address, limit: STALLED };
     let mut connection = timeout(STALLED, Connection::open(address, Some(tls))).await.map_err(stalled)??;
-    let mut response = timeout(STALLED, connection.send(path)).await.map_err(stalled)??;
+    let mut response = timeout(STALLED, connection.send(path, HeaderMap::new())).await.map_err(stalled)??;
     if response.status() != StatusCode::OK {
         return Err(HttpError::Status(response.status()));
     }

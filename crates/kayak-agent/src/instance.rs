@@ -28,6 +28,8 @@ const TIMEOUT: Duration = FRONTEND_HOLDS.saturating_add(Duration::from_secs(2));
 #[derive(Debug, Clone)]
 pub struct Options {
     pub wait: Option<Dependency>,
+    /// `FLAG=CONTENT`: the flag of the command gets a file with this content.
+    pub file: Option<String>,
     /// Program and arguments. The instance's address replaces [`PLACEHOLDER`].
     pub command: Vec<String>,
 }
@@ -56,6 +58,8 @@ pub enum InstanceError {
     #[error(transparent)]
     Tls(TlsError),
     #[error(transparent)]
+    File(#[from] std::io::Error),
+    #[error(transparent)]
     Exec(ExecError),
 }
 
@@ -65,7 +69,15 @@ pub async fn run(options: Options) -> Result<Infallible, InstanceError> {
     if let Some(dependency) = options.wait {
         wait_for(dependency).await?;
     }
-    Err(InstanceError::Exec(exec(&fill_in(&options.command, own))))
+    let mut command = fill_in(&options.command, own);
+    if let Some((flag, content)) = options.file.as_deref().and_then(|file| file.split_once('=')) {
+        // The only directory that the container can write.
+        let path = format!("/dev/shm/{flag}");
+        fs_err::write(&path, content)?;
+        command.retain(|argument| !argument.starts_with(&format!("--{flag}=")));
+        command.push(format!("--{flag}={path}"));
+    }
+    Err(InstanceError::Exec(exec(&command)))
 }
 
 /// Returns the address of the instance that this process belongs to.

@@ -11,10 +11,12 @@ use std::time::Duration;
 
 use fs_err as fs;
 use ipnet::IpNet;
+use kayak_core::names::KUBE_APISERVER;
 use kayak_core::node::{
     CheckpointStatus, EtcdCondition, InstanceStatus, MemberStatus, Status, UnitStatus, UserPodStatus,
 };
 use kayak_core::paths::STATUS_SOCKET;
+use kayak_core::services::Summary;
 use rustix::net::sockopt::socket_peercred;
 use rustix::process::Pid;
 use tokio::io::{AsyncBufReadExt, AsyncWrite, AsyncWriteExt, BufReader, Lines};
@@ -54,6 +56,8 @@ struct State {
     status: Status,
     /// The subjects of `status.troubles`, in the same order.
     subjects: Vec<String>,
+    /// How often an API server has stopped being ready.
+    failovers: usize,
 }
 
 impl StatusStore {
@@ -131,7 +135,21 @@ impl StatusStore {
     }
 
     pub(crate) fn frontend(&self, component: &str, instances: Vec<InstanceStatus>) {
-        self.change(|state| drop(state.status.frontends.insert(component.to_owned(), instances)));
+        self.change(|state| {
+            let before = state.status.frontends.get(component).filter(|_| component == KUBE_APISERVER);
+            let stays =
+                |old: &InstanceStatus| instances.iter().any(|new| new.ready && new.address == old.address);
+            state.failovers += before.into_iter().flatten().filter(|old| old.ready && !stays(old)).count();
+            state.status.frontends.insert(component.to_owned(), instances);
+        });
+    }
+
+    pub(crate) fn failovers(&self) -> usize {
+        self.state.borrow().failovers
+    }
+
+    pub(crate) fn services(&self, services: Vec<Summary>) {
+        self.change(|state| state.status.services = services);
     }
 
     pub(crate) fn no_frontends(&self) {

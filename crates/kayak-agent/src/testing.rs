@@ -37,6 +37,8 @@ pub(crate) fn acceptor(authority: &Authority, name: &str) -> TlsAcceptor {
 /// Returns the configuration of a worker without units, frontends and pod network.
 pub(crate) fn node_config() -> NodeConfig {
     NodeConfig {
+        services: kayak_core::services::Mode::Nodes,
+        metrics: false,
         cluster: "test".into(),
         name: "cp-1".into(),
         address: IpAddr::from([10, 0, 0, 2]),

@@ -1,4 +1,4 @@
-//! Packs and restores the volumes of a node. GNU tar keeps owners, links, holes and attributes, and copes with files that
+//! Measures, packs and restores the volumes of a node. GNU tar keeps owners, links, holes and attributes, and copes with files that
 //! change meanwhile.
 
 use std::io;
@@ -6,13 +6,14 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use fs_err as fs;
+use kayak_core::look::Storage;
 use kayak_core::paths::{GIVEN_VOLUMES_DIR, VOLUMES_DIR};
 
 use crate::status::StatusStore;
 use crate::{command, files};
 
 const ATTRIBUTES: [&str; 3] = ["--numeric-owner", "--xattrs", "--xattrs-include=*"];
-/// The prefix of kayak's directories. They are beside the volumes, which may have a disk of their own.
+/// The prefix of kayak's directories. They are beside the volumes, which may have a separate disk.
 const OWN: &str = ".kayak-";
 const SUBJECT: &str = "volumes";
 
@@ -24,6 +25,21 @@ pub fn pack_command() -> Vec<String> {
         "tar --create --sparse '{attributes}' '--exclude=./{OWN}*' --exclude=./lost+found -C {VOLUMES_DIR} ."
     );
     vec!["sh".into(), "-c".into(), format!("test ! -d {VOLUMES_DIR} || exec {tar}")]
+}
+
+/// Measures the file system that has the volumes, or will have the first one.
+pub(crate) fn storage() -> io::Result<Storage> {
+    let (mut directory, mut volumes) = ("/var", 0);
+    if fs::exists(VOLUMES_DIR)? {
+        directory = VOLUMES_DIR;
+        for entry in fs::read_dir(directory)? {
+            volumes += usize::from(!entry?.file_name().to_string_lossy().starts_with(OWN));
+        }
+    }
+    let disk = rustix::fs::statvfs(directory)?;
+    let [capacity, free, available] =
+        [disk.f_blocks, disk.f_bfree, disk.f_bavail].map(|blocks| blocks * disk.f_frsize);
+    Ok(Storage { volumes, capacity, used: capacity.saturating_sub(free), available })
 }
 
 /// Unpacks what `kayak restore` has given to the stopped node. Pods must not start without their data, so it tries until that

@@ -17,6 +17,8 @@ use crate::installer::{Installer, Phase, Shape, Up, finish, place_prober, wait_f
 
 /// A file below `/etc/kubernetes` that every node has. When it exists, so do the node's directories.
 const NODE_FILE: &str = "kubelet/config.yaml";
+/// kubeadm has none.
+const WITHOUT_ADD_ONS: &str = "storage: { enabled: false }\nmetrics: { server: false }\n";
 
 #[derive(Debug)]
 pub struct Kayak {
@@ -64,7 +66,7 @@ impl Kayak {
         let path = env.logs.join(format!("{}.yaml", self.name));
         let Self { name, profile, shape, .. } = self;
         let text = format!(
-            "name: {name}\nprofile: {profile}\ncontrollers: {}\nworkers: {}\nnetwork:\n  egress: false\n  \
+            "name: {name}\nprofile: {profile}\n{WITHOUT_ADD_ONS}controllers: {}\nworkers: {}\nnetwork:\n  egress: false\n  \
              nodes: {NODES}\n  pods: {PODS}\n  services: {SERVICES}\n",
             shape.controllers, shape.workers
         );

@@ -78,6 +78,7 @@ impl Kubeadm {
     async fn create_network(&self, driver: &Local) -> Result<(), BenchError> {
         let network = ClusterNetwork::Bridge { range: NODES.into(), gateway: GATEWAY.into(), second: None };
         let spec = ClusterSpec {
+            publish: Vec::new(),
             name: self.name.into(),
             image: self.image("node")?.to_owned(),
             network,
@@ -93,6 +94,8 @@ impl Kubeadm {
     async fn start(&self, env: &Environment, driver: &Local, node: &Node) -> Result<(), BenchError> {
         let address = Ipv4Net::new_assert(node.address, NODES.prefix_len()).into();
         let spec = NodeSpec {
+            storage: None,
+            publishes: false,
             agent_format: kayak_core::format::AGENT,
             agent_digest: None,
             id: node.id.clone(),

@@ -23,7 +23,7 @@ use self::host::Host;
 use self::image::Assembly;
 use self::unit::Unit;
 use crate::bundle::{Bundle, OpenError};
-use crate::catalog::{Catalog, CatalogError};
+use crate::catalog::{Catalog, CatalogError, Component};
 use crate::digest::Digest;
 use crate::files::{self, FileError, Lock};
 use crate::layout::{Descriptor, Index, KEY, Layout, NAME};
@@ -41,12 +41,20 @@ pub struct Options {
     pub jobs: usize,
     /// The minor version of Kubernetes, such as `1.35`, if not the default one.
     pub kubernetes: Option<String>,
+    /// The add-ons to build, by name. Those that the bundle has stay in it: other clusters may need them.
+    pub add_ons: Vec<String>,
 }
 
 impl Options {
     /// Returns the usual places below kayak's cache directory.
     pub fn in_cache(cache: &Utf8Path) -> Self {
-        Self { bundle: cache.join("bundle"), build: cache.join("build"), jobs: 1, kubernetes: None }
+        Self {
+            bundle: cache.join("bundle"),
+            build: cache.join("build"),
+            jobs: 1,
+            kubernetes: None,
+            add_ons: Vec::new(),
+        }
     }
 }
 
@@ -122,11 +130,12 @@ pub fn build(options: &Options, events: impl Fn(BuildEvent<'_>) + Sync) -> Resul
     };
     let _lock = Lock::beside(&options.bundle, || events(BuildEvent::Waiting))?;
     let catalog = Catalog::with_kubernetes(options.kubernetes.as_deref()).map_err(BuildError::Catalog)?;
+    let finished = Finished::in_bundle(&options.bundle);
+    let catalog = catalog.with_add_ons(|it| options.add_ons.contains(&it.name) || finished.has_image_of(it));
     let host = Host::probe();
     let units = unit::units(&catalog, &host, &options.build);
     let images = assemblies(&catalog, &units, &host)?;
 
-    let finished = Finished::in_bundle(&options.bundle);
     let outdated: BTreeSet<_> = images
         .iter()
         .filter(|image| finished.get(image).is_none())
@@ -168,6 +177,11 @@ impl Finished {
     fn in_bundle(directory: &Utf8Path) -> Self {
         let images = Bundle::open(directory).map(Bundle::into_whole_images).unwrap_or_default();
         Self { images }
+    }
+
+    fn has_image_of(&self, component: &Component) -> bool {
+        let mut names = self.images.iter().filter_map(|found| found.annotations.get(NAME));
+        names.any(|name| component.images.iter().any(|image| component.reference(image) == *name))
     }
 
     /// Returns the entry of an image, if it was made from the same inputs.

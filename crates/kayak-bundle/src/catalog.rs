@@ -78,6 +78,8 @@ pub struct Component {
     pub license: String,
     /// The images that bear its version.
     pub images: Vec<ImageSpec>,
+    /// Whether clusters can run without it. It is built only if one needs it.
+    pub is_add_on: bool,
     pub(crate) go: GoBuild,
 }
 
@@ -105,6 +107,8 @@ struct Description {
     module: Option<String>,
     version: Option<Version>,
     license: String,
+    #[serde(default, rename = "add-on")]
+    is_add_on: bool,
     packages: Vec<String>,
     #[serde(default)]
     tags: Vec<String>,
@@ -163,6 +167,13 @@ impl Catalog {
         Ok(Self { components, userlands: describe("base/userlands.yaml")? })
     }
 
+    /// Leaves out the add-ons that are not `needed`.
+    #[must_use]
+    pub fn with_add_ons(mut self, needed: impl Fn(&Component) -> bool) -> Self {
+        self.components.retain(|component| !component.is_add_on || needed(component));
+        self
+    }
+
     /// Returns every component, in the order of their names.
     pub fn components(&self) -> &[Component] {
         &self.components
@@ -213,6 +224,7 @@ impl Component {
             version,
             license: description.license,
             images: description.images,
+            is_add_on: description.is_add_on,
             go: GoBuild {
                 packages: description.packages,
                 tags: description.tags,
@@ -308,7 +320,11 @@ mod tests {
         let mut versions = BTreeMap::new();
         for component in Catalog::embedded().unwrap().components() {
             let go_mod = text(&format!("{}/go.mod", component.name)).unwrap();
-            for line in go_mod.lines().filter(|line| !line.contains("=>")) {
+            for line in go_mod
+                .lines()
+                .take_while(|line| !line.starts_with("exclude"))
+                .filter(|line| !line.contains("=>"))
+            {
                 let mut words = line.split_whitespace().skip_while(|word| *word == "require");
                 let (Some(module), Some(version)) = (words.next(), words.next()) else { continue };
                 if version.starts_with('v') {

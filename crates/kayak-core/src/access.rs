@@ -51,6 +51,11 @@ pub fn rights() -> Vec<Object> {
             { "apiGroups": ["certificates.k8s.io"], "resources": ["certificatesigningrequests"], "verbs": ["get", "list", "watch"] },
             { "apiGroups": ["certificates.k8s.io"], "resources": ["certificatesigningrequests/approval"], "verbs": ["update", "patch"] },
             { "apiGroups": ["certificates.k8s.io"], "resources": ["signers"], "resourceNames": ["kubernetes.io/kubelet-serving", "kubernetes.io/kube-apiserver-client-kubelet"], "verbs": ["approve"] },
+            // LoadBalancer Services.
+            { "apiGroups": [""], "resources": ["nodes", "services"], "verbs": ["list", "watch"] },
+            { "apiGroups": ["discovery.k8s.io"], "resources": ["endpointslices"], "verbs": ["list", "watch"] },
+            { "apiGroups": [""], "resources": ["services/status"], "verbs": ["patch"] },
+            { "apiGroups": [""], "resources": ["events"], "verbs": ["create"] },
         ])),
         cluster_role_binding("kayak:controller-agent", "kayak:controller-agent", &group(CONTROLLER_AGENTS_GROUP)),
     ]

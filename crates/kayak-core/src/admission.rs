@@ -12,7 +12,9 @@ use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Node, Role};
 use crate::config::{Config, ControllerLabel, NetworkMode};
-use crate::names::{ETCD_CLIENT_SIGNER, ETCD_MEMBER_SIGNER, JOINED_CONFIG_MAP, SHARED_SECRETS_SIGNER};
+use crate::names::{
+    ETCD_CLIENT_SIGNER, ETCD_MEMBER_SIGNER, JOINED_CONFIG_MAP, NETWORK_POLICY_WARNING, SHARED_SECRETS_SIGNER,
+};
 use crate::object::{Object, object};
 use crate::ports;
 
@@ -40,6 +42,8 @@ pub(crate) struct Rule<'a> {
     pub(crate) message: String,
     /// Makes the ConfigMap with the joined nodes `params`: what to do without it, `Allow` or `Deny`.
     pub(crate) without_records: Option<&'a str>,
+    /// Whether the client gets a warning instead of a refusal.
+    pub(crate) warns: bool,
 }
 
 impl Rule<'_> {
@@ -69,7 +73,7 @@ impl Rule<'_> {
             "apiVersion": "admissionregistration.k8s.io/v1",
             "kind": "ValidatingAdmissionPolicyBinding",
             "metadata": { "name": self.name },
-            "spec": { "policyName": self.name, "validationActions": ["Deny"] },
+            "spec": { "policyName": self.name, "validationActions": [if self.warns { "Warn" } else { "Deny" }] },
         });
         if let Some(action) = self.without_records {
             policy["spec"]["paramKind"] = json!({ "apiVersion": "v1", "kind": "ConfigMap" });
@@ -95,8 +99,19 @@ fn label_of(object: &str, label: &ControllerLabel) -> String {
 pub(crate) fn everywhere(cluster: &Cluster) -> Vec<Object> {
     let of_nodes = [label(cluster), certificate_requests(), kubelets::pod_ranges(), kubelets::static_pods()];
     let of_pods = [priority::system_priorities(cluster), system_pods::limits()];
-    let rules = of_nodes.into_iter().chain(workers(cluster)).chain(of_pods);
+    let rules = of_nodes.into_iter().chain(workers(cluster)).chain(of_pods).chain(network_policies(cluster));
     rules.flat_map(Rule::objects).collect()
+}
+
+/// A policy that is ignored silently gives a false sense of security.
+fn network_policies(cluster: &Cluster) -> Option<Rule<'static>> {
+    cluster.ignored_policies().map(|reason| Rule {
+        name: NETWORK_POLICY_WARNING,
+        requests: vec![resources("networking.k8s.io", "v1", &["networkpolicies"], &["CREATE", "UPDATE"])],
+        message: format!("'this NetworkPolicy is stored, but not enforced: {reason}'"),
+        warns: true,
+        ..Rule::default()
+    })
 }
 
 /// PEM decoders differ in what they skip, so approver and signer could read different requests in one text. A single
@@ -161,15 +176,17 @@ fn label(cluster: &Cluster) -> Rule<'static> {
 pub(crate) fn services(cluster: &Cluster) -> [Object; 2] {
     let Config { network, api, .. } = &cluster.config;
     let of_nodes: Vec<IpNet> = match network.mode {
-        NetworkMode::Bridge => network.nodes.all().collect(),
-        NetworkMode::Host => cluster.nodes.iter().flat_map(Node::addresses).map(IpNet::from).collect(),
+        NetworkMode::Bridge if network.load_balancer.addresses.is_empty() => network.nodes.all().collect(),
+        NetworkMode::Bridge | NetworkMode::Host => {
+            cluster.nodes.iter().flat_map(Node::addresses).map(IpNet::from).collect()
+        }
     };
     // The extra addresses include those of controllers on other machines.
     let others = api.vip.iter().chain(&api.extra_addresses).copied().map(IpNet::from);
     let ranges: Vec<_> = of_nodes.into_iter().chain(others).map(|range| format!("cidr('{range}')")).collect();
     let is_at_node =
         |address: &str| format!("[{}].exists(nodes, nodes.containsIP({address}))", ranges.join(", "));
-    let ports = ports::AT_ADDRESS.map(|(port, _)| port.to_string()).join(", ");
+    let ports = ports::reserved().map(|port| port.to_string()).collect::<Vec<_>>().join(", ");
     let rule = Rule {
         name: "kayak-services",
         requests: vec![resources("", "v1", &["services", "services/status"], &["CREATE", "UPDATE"])],

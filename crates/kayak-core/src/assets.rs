@@ -19,6 +19,7 @@ use crate::form;
 use crate::format::{self, FormatError};
 use crate::host;
 use crate::kubeconfig;
+use crate::monitoring;
 use crate::names::{COREDNS, TEMPORARY_PREFIX};
 use crate::object::{Object, ObjectError, ObjectId, to_yaml};
 use crate::paths::{MANIFEST_DIR, SECRETS_DIR};
@@ -261,6 +262,11 @@ fn manifests(cluster: &Cluster, keys: &KeyStore) -> Result<Vec<(String, Vec<Obje
         let workload = form::workload(component, &cluster.config.controller_label).into_iter().collect();
         manifests.push((format!("20-{}", component.name), workload));
     }
+    for (component, objects) in component::add_ons(cluster, keys)? {
+        manifests.push((format!("04-{}", component.name), objects));
+    }
+    manifests
+        .extend(monitoring::objects(&cluster.config).map(|objects| ("05-monitoring".to_owned(), objects)));
     for (_, objects) in &mut manifests {
         *objects = std::mem::take(objects).into_iter().map(|o| o.labelled().stamped()).collect();
     }

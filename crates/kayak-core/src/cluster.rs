@@ -61,6 +61,9 @@ pub struct HostNetwork {
     /// The virtual IP, which the interface has while this node holds it.
     #[serde(default)]
     pub vip: Option<IpAddr>,
+    /// The addresses for LoadBalancer Services, which the interface may have too.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pool: Vec<IpAddr>,
     /// The cluster's port ranges at these addresses, for TCP and UDP.
     pub ports: Vec<(u16, u16)>,
     /// UDP ports on which the kernel listens at every address.
@@ -96,7 +99,7 @@ impl Cluster {
         if config.pki.trust_machine && ca_bundle.is_none() {
             return Err(ResolveError::NoCaBundle);
         }
-        let nodes = nodes::nodes(&config, machine)?;
+        let (nodes, images) = (nodes::nodes(&config, machine)?, images.used_by(&config));
         Ok(Self { config, source: source.into(), images, nodes, joined: None, nameservers, ca_bundle })
     }
 
@@ -125,6 +128,7 @@ impl Cluster {
             address: node.address,
             second_address: node.second_address,
             vip: self.config.api.vip,
+            pool: self.config.network.load_balancer.pool(),
             ports: ports.into_iter().chain([NODE_PORTS]).collect(),
             wildcard_ports: self.tunnel_port().into_iter().collect(),
         })

@@ -10,7 +10,9 @@ use ipnet::Ipv4Net;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+mod add_ons;
 mod annotated;
+mod authentication;
 mod backup;
 mod change;
 mod check;
@@ -20,6 +22,7 @@ mod document;
 mod explain;
 mod finding;
 mod label;
+mod load_balancer;
 mod nodes;
 mod numbering;
 mod owned;
@@ -34,7 +37,9 @@ mod schema;
 #[cfg(test)]
 mod tests;
 mod vip;
+pub use add_ons::{IngressSettings, MetricsSettings, StorageSettings};
 pub use annotated::annotated;
+pub use authentication::{Authentication, Oidc};
 pub use backup::BackupSettings;
 pub use change::{EFFECTS, Effect, RefusedChange};
 pub use components::{
@@ -45,6 +50,7 @@ pub use counts::Counts;
 use document::Document;
 pub use finding::{ConfigError, Finding, Place};
 pub use label::{ControllerLabel, is_dns_label, label};
+pub use load_balancer::LoadBalancerSettings;
 pub use nodes::{MountSettings, NodeSettings, Taint, TaintEffect};
 pub(crate) use numbering::host;
 pub use numbering::{MAX_CONTROLLERS, Role};
@@ -92,6 +98,15 @@ pub struct Config {
     /// Backups that the control-plane nodes make by themselves.
     #[serde(skip_serializing_if = "is_default")]
     pub backup: BackupSettings,
+    /// Volumes for PersistentVolumeClaims.
+    #[serde(skip_serializing_if = "is_default")]
+    pub storage: StorageSettings,
+    /// Metrics for `kubectl top`, autoscalers and Prometheus.
+    #[serde(skip_serializing_if = "is_default")]
+    pub metrics: MetricsSettings,
+    /// The controller for Ingress objects.
+    #[serde(skip_serializing_if = "is_default")]
+    pub ingress: IngressSettings,
     /// Flags, environment variables and resources of single components.
     #[serde(skip_serializing_if = "is_default")]
     pub components: Components,
@@ -160,6 +175,13 @@ pub struct Network {
     /// HTTP proxy through which nodes pull images.
     #[serde(skip_serializing_if = "is_default")]
     pub proxy: ProxyServer,
+    /// Services of the type `LoadBalancer`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub load_balancer: LoadBalancerSettings,
+    /// Interfaces of this machine, such as `eth0`, whose addresses forward the ports of LoadBalancer Services into the
+    /// cluster. Only with `mode: bridge`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub publish: Vec<String>,
 }
 
 /// Network of the nodes.
@@ -211,6 +233,12 @@ pub struct Api {
     pub extra_names: Vec<String>,
     /// Additional IP addresses in the certificate of the API server.
     pub extra_addresses: Vec<IpAddr>,
+    /// Single sign-on with an OpenID Connect provider.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub oidc: Option<Oidc>,
+    /// More providers, or rules that `oidc` cannot express.
+    #[serde(skip_serializing_if = "is_default")]
+    pub authentication: Authentication,
 }
 
 /// Certificate authorities.
@@ -254,6 +282,9 @@ impl Default for Config {
             api: Api::default(),
             pki: Pki::default(),
             backup: BackupSettings::default(),
+            storage: StorageSettings::default(),
+            metrics: MetricsSettings::default(),
+            ingress: IngressSettings::default(),
             components: Components::default(),
             kubelet: Kubelet::default(),
             registries: Vec::new(),
@@ -277,6 +308,8 @@ impl Default for Network {
             domain: "cluster.local".into(),
             nameservers: None,
             proxy: ProxyServer::default(),
+            load_balancer: LoadBalancerSettings::default(),
+            publish: Vec::new(),
         }
     }
 }
@@ -289,9 +322,10 @@ impl Config {
     /// The paths of this machine that the configuration names, each with its setting.
     pub fn machine_paths(&self) -> impl Iterator<Item = (&Utf8PathBuf, String)> {
         let nodes = self.nodes.iter().enumerate();
-        nodes.flat_map(|(at, node)| {
+        let of_nodes = nodes.flat_map(|(at, node)| {
             node.machine_paths().map(move |(path, field)| (path, format!("nodes[{at}].{field}")))
-        })
+        });
+        of_nodes.chain(self.storage.path.iter().map(|path| (path, "storage.path".into())))
     }
 
     /// Parses and validates the text of a `cluster.yaml`. The error lists all findings.

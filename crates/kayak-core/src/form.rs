@@ -150,7 +150,7 @@ pub(crate) fn digest<'a>(files: impl Iterator<Item = (&'a str, &'a str)>) -> Str
 
 fn pod_spec(component: &Component, form: Form) -> Value {
     let mut spec = json!({
-        // DNS can run on another node.
+        // Pods of the pod network can run on another node.
         "priorityClassName": if component.host_network { "system-node-critical" } else { "system-cluster-critical" },
         "hostNetwork": component.host_network,
         "terminationGracePeriodSeconds": if form == Form::Temporary { TEMPORARY_GRACE } else { component.grace },
@@ -162,11 +162,15 @@ fn pod_spec(component: &Component, form: Form) -> Value {
         "volumes": volumes(component),
     });
     if !component.host_network {
-        // Only CoreDNS: it must not be its own client, and it waits for a ready network.
+        // CoreDNS must not be its own client, and the others need no names. They wait for a ready network.
         spec["dnsPolicy"] = json!("Default");
         let tolerated =
             [CONTROLLER_LABEL, "node.kubernetes.io/disk-pressure", "node.kubernetes.io/memory-pressure"];
         spec["tolerations"] = json!(tolerated.map(|key| json!({ "key": key, "effect": "NoSchedule" })));
+        if let Workload::ControllerDaemonSet | Workload::ControllerDeployment(_) = component.workload {
+            // They have no other place, so the user's taints of controllers must not keep them out.
+            spec["tolerations"] = json!([{ "operator": "Exists", "effect": "NoSchedule" }]);
+        }
     }
     if form == Form::Template {
         let mounts_itself = component.service_account.is_none() || component.has_token_file();
@@ -229,7 +233,7 @@ fn container(component: &Component, form: Form) -> Value {
             let [timeout, failures] = match probe {
                 // The program reports the reason before the kubelet ends it.
                 Probe::Exec(_) => [STARTUP_WAIT + 5, 10],
-                Probe::Http(..) => [timeout, failures],
+                Probe::Http(..) | Probe::Https(..) => [timeout, failures],
             };
             value["periodSeconds"] = json!(period);
             value["timeoutSeconds"] = json!(timeout);
@@ -243,6 +247,7 @@ fn container(component: &Component, form: Form) -> Value {
 fn action(probe: &Probe) -> Value {
     match probe {
         Probe::Exec(command) => json!({ "exec": { "command": command } }),
+        Probe::Https(path, port) => json!({ "httpGet": { "path": path, "port": port, "scheme": "HTTPS" } }),
         Probe::Http(path, port, None) => json!({ "httpGet": { "path": path, "port": port } }),
         Probe::Http(path, port, Some(host)) => {
             json!({ "httpGet": { "path": path, "port": port, "host": host } })

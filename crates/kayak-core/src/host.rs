@@ -186,6 +186,8 @@ fn config(cluster: &Cluster, node: &Node) -> NodeConfig {
         }),
         candidate: control::candidate(cluster),
         joined: cluster.joined.is_some(),
+        services: crate::services::Mode::of(&cluster.config.network),
+        metrics: cluster.config.metrics.prometheus_namespace.is_some(),
     }
 }
 

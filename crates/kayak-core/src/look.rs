@@ -23,4 +23,17 @@ pub struct Look {
     /// Whether the cluster's DNS resolves the API's name. `None` from agents of earlier versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dns: Option<Fact<()>>,
+    /// `None` from agents of earlier versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage: Option<Fact<Storage>>,
+}
+
+/// The file system with a node's volumes. Sizes are in bytes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Storage {
+    pub volumes: usize,
+    pub capacity: u64,
+    /// Also by other files.
+    pub used: u64,
+    pub available: u64,
 }

@@ -9,6 +9,20 @@ pub const FLANNEL: &str = "flannel";
 pub const COREDNS: &str = "coredns";
 pub const KUBELET: &str = "kubelet";
 pub const CONTAINERD: &str = "containerd";
+pub const LOCAL_PATH: &str = "local-path-provisioner";
+pub const METRICS_SERVER: &str = "metrics-server";
+pub const SKIPPER: &str = "skipper";
+
+/// The components that the configuration can enable and disable. Each has an image of the same name.
+pub const ADD_ONS: [&str; 3] = [LOCAL_PATH, METRICS_SERVER, SKIPPER];
+/// The default StorageClass.
+pub const STORAGE_CLASS: &str = "local-path";
+/// The APIService of metrics-server.
+pub const METRICS_API: &str = "v1beta1.metrics.k8s.io";
+/// The service account for Prometheus.
+pub const MONITORING_ACCOUNT: &str = "kayak-monitoring";
+/// The admission policy that warns of NetworkPolicies that nothing enforces.
+pub const NETWORK_POLICY_WARNING: &str = "kayak-network-policies";
 
 /// The components that elect a leader, by the lease in `kube-system` with their name. An agent frees the lease of an
 /// instance that died on its node.

@@ -12,6 +12,7 @@ use crate::checkpoint::reserve::Reserve;
 use crate::config::{ControllerLabel, NetworkProvider};
 use crate::object::digest;
 use crate::pod_network::PodNetwork;
+use crate::services;
 
 /// How long an agent holds a connection while no API server is ready. Clients that are refused pause for longer than
 /// an API server takes to become ready. Clients that are held give up after 10 s or more.
@@ -66,6 +67,12 @@ pub struct NodeConfig {
     /// Whether the node's machine has joined the cluster of another one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub joined: bool,
+    /// The addresses of LoadBalancer Services.
+    #[serde(default, skip_serializing_if = "crate::config::is_default")]
+    pub services: services::Mode,
+    /// Whether the agent serves metrics.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub metrics: bool,
 }
 
 impl NodeConfig {
@@ -211,6 +218,9 @@ pub struct Status {
     /// The virtual IP, if this node holds it.
     #[serde(default)]
     pub vip: Option<IpAddr>,
+    /// The LoadBalancer Services of the cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub services: Vec<services::Summary>,
     /// Unresolved problems, newest last, a full sentence each.
     pub troubles: Vec<String>,
 }

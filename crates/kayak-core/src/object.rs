@@ -256,6 +256,23 @@ pub(crate) fn role_with_binding(namespace: &str, name: &str, subject: &Value, ru
     [role, binding].map(object)
 }
 
+/// The service account of a component, with rights in all namespaces.
+pub(crate) fn account_with_rights(component: &str, rules: &Value) -> Vec<Object> {
+    let role = format!("kayak:{component}");
+    vec![
+        service_account(component),
+        cluster_role(&role, rules),
+        cluster_role_binding(&role, &role, &account(component)),
+    ]
+}
+
+/// The Service of a component's pods.
+pub(crate) fn service(component: &str, mut spec: Value) -> Object {
+    spec["selector"] = json!({ "app.kubernetes.io/name": component });
+    let metadata = json!({ "name": component, "namespace": "kube-system" });
+    object(json!({ "apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec }))
+}
+
 /// A ConfigMap in `kube-system`.
 pub(crate) fn config_map(name: &str, data: &Value) -> Object {
     object(json!({

@@ -72,6 +72,8 @@ pub const ETCD_REMOTE_MEMBERS_FILE: &str = "/etc/kubernetes/etcd/told.json";
 pub const BACKUP_SCHEDULE: &str = "/etc/kubernetes/static/pki/backup.json";
 /// The mount of `backup.directory`.
 pub const BACKUP_DIR: &str = "/kayak-backups";
+/// With `network.publish`, on controllers: the network namespace of the machine.
+pub const MACHINE_NETWORK: &str = "/run/machine-network";
 /// The directories of PersistentVolumes, which a backup can contain.
 pub const VOLUMES_DIR: &str = "/var/volumes";
 /// Tar archives that the agent unpacks into [`VOLUMES_DIR`] before any pod starts.

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use crate::cluster::{Cluster, Node, Role};
-use crate::names::{ADMINS_GROUP, AGENT_USER_PREFIX, AGENTS_GROUP, CONTROLLER_AGENTS_GROUP};
+use crate::names::{ADMINS_GROUP, AGENT_USER_PREFIX, AGENTS_GROUP, CONTROLLER_AGENTS_GROUP, METRICS_SERVER};
 
 pub const LEAF_DAYS: u32 = 365;
 pub const CA_DAYS: u32 = 3650;
@@ -148,6 +148,7 @@ pub fn certificates(cluster: &Cluster) -> Vec<CertificateSpec> {
         client(Kubernetes, "kube-scheduler", "system:kube-scheduler", &[]),
         serving("kube-controller-manager-serving", "kube-controller-manager"),
         serving("kube-scheduler-serving", "kube-scheduler"),
+        serving(METRICS_SERVER, &format!("{METRICS_SERVER}.kube-system.svc")),
     ];
     for node in &cluster.nodes {
         let name = node.name.as_str();

@@ -23,6 +23,15 @@ impl Cluster {
         self.config.network.provider.pod_network()
     }
 
+    /// Returns why NetworkPolicies are not enforced, and what to do.
+    pub fn ignored_policies(&self) -> Option<String> {
+        let network = self.pod_network().filter(|network| !network.has_network_policies)?;
+        Some(format!(
+            "{} lets all pods reach each other; set `network.provider: none` and install Cilium or Calico",
+            network.name
+        ))
+    }
+
     /// Bytes that tunnels between nodes take off the MTU. A single node reserves them too: its pods keep their MTU when
     /// the cluster grows.
     pub fn tunnel_overhead(&self) -> u32 {

@@ -9,6 +9,8 @@ pub const API_PORT: u16 = 6443;
 pub const LOCAL_API_PORT: u16 = 7443;
 /// The agent of each control-plane node serves images to other nodes.
 pub const IMAGES_PORT: u16 = 7444;
+/// The agent of each node serves metrics, if a Prometheus is configured.
+pub const METRICS_PORT: u16 = 7445;
 pub const CONTROLLER_MANAGER_PORT: u16 = 10257;
 pub const SCHEDULER_PORT: u16 = 10259;
 pub const ETCD_CLIENT_PORT: u16 = 2379;
@@ -23,11 +25,12 @@ pub const PROXY_METRICS_PORT: u16 = 10249;
 pub const NODE_PORTS: (u16, u16) = (30000, 32767);
 
 /// TCP ports on a control-plane node's address of the primary family, each with its component.
-pub const AT_ADDRESS: [(u16, &str); 5] = [
+pub const AT_ADDRESS: [(u16, &str); 6] = [
     (ETCD_CLIENT_PORT, ETCD),
     (ETCD_PEER_PORT, ETCD),
     (API_PORT, KUBE_APISERVER),
     (IMAGES_PORT, "kayak"),
+    (METRICS_PORT, "kayak"),
     (KUBELET_PORT, KUBELET),
 ];
 
@@ -46,3 +49,8 @@ pub const ON_LOOPBACK: [(u16, &str); 9] = [
     (CONTROLLER_MANAGER_PORT, KUBE_CONTROLLER_MANAGER),
     (SCHEDULER_PORT, KUBE_SCHEDULER),
 ];
+
+/// Returns the ports that no Service gets at the address of a node or machine: those of SSH and of the cluster.
+pub fn reserved() -> impl Iterator<Item = u16> {
+    [22].into_iter().chain(AT_ADDRESS.map(|(port, _)| port))
+}

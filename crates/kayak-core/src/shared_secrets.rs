@@ -1,5 +1,5 @@
 //! The private files that all controllers share: the cluster's CAs and keys, and the files of API server, controller
-//! manager and scheduler.
+//! manager, scheduler and metrics-server.
 //!
 //! `kayak up` writes them to the nodes of its own machine. Controllers on other machines get them from a controller's
 //! agent, and again when the digest in the ConfigMap [`SHARED_SECRETS_CONFIG_MAP`] changes. Each controller renews its
@@ -13,8 +13,8 @@ use sha2::{Digest as _, Sha256};
 use crate::backup::Schedule;
 use crate::cluster::Cluster;
 use crate::names::{
-    CA_KEY, KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_SCHEDULER, SHARED_SECRETS_CONFIG_MAP,
-    SHARED_SECRETS_KEY,
+    CA_KEY, KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_SCHEDULER, METRICS_SERVER,
+    SHARED_SECRETS_CONFIG_MAP, SHARED_SECRETS_KEY,
 };
 use crate::object::{Object, config_map, hex};
 use crate::pki::{Authority, KeyStore, MissingKey, Secret, certificates, is_leaf};
@@ -24,7 +24,8 @@ use crate::{component, format};
 /// the asset directory.
 pub const PKI: &str = "pki";
 /// The directories of the files, below [`crate::paths::SECRETS_DIR`].
-pub const DIRECTORIES: [&str; 4] = [PKI, KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_SCHEDULER];
+pub const DIRECTORIES: [&str; 5] =
+    [PKI, KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_SCHEDULER, METRICS_SERVER];
 
 /// The file with the names in the shared certificates: it changes the digest when they change.
 const NAMES: &str = "names";
@@ -39,7 +40,8 @@ pub fn render(cluster: &Cluster, keys: &KeyStore) -> Result<SharedSecrets, Missi
     let schedule = Schedule::of(cluster, keys).and_then(|schedule| format::write(&schedule).ok());
     pki.insert("backup.json".into(), Secret::new(schedule.unwrap_or_default()));
     let components = component::control_plane(cluster, keys)?.into_iter().map(|it| (it.name, it.secrets));
-    let directories = components.chain([(PKI, pki)]);
+    let directories =
+        components.chain([(PKI, pki), (METRICS_SERVER, component::metrics_server::secrets(keys)?)]);
     let files = directories.flat_map(|(directory, files)| {
         files.into_iter().map(move |(name, content)| (format!("{directory}/{name}"), content))
     });

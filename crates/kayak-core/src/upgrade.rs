@@ -12,8 +12,8 @@ use crate::cluster::{Cluster, Images};
 use crate::format::FORMAT;
 use crate::join::minor;
 use crate::names::{
-    CONTAINERD, COREDNS, ETCD, FLANNEL, KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_PROXY, KUBE_SCHEDULER,
-    KUBELET,
+    ADD_ONS, CONTAINERD, COREDNS, ETCD, FLANNEL, KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_PROXY,
+    KUBE_SCHEDULER, KUBELET,
 };
 use crate::paths::MANIFEST_DIR;
 use crate::plan::{Fact, Plan, Step};
@@ -111,7 +111,8 @@ fn changes(running: &BTreeMap<String, BTreeSet<String>>, images: &Images, contai
     let change = |(component, to): (&'static str, &str)| {
         Some(Change { component, from: running.get(component)?.clone(), to: to.to_owned() })
     };
-    all.into_iter().filter_map(change).collect()
+    let add_ons = ADD_ONS.into_iter().filter_map(|name| Some((name, version(images.add_ons.get(name)?))));
+    all.into_iter().chain(add_ons).filter_map(change).collect()
 }
 
 /// Returns the tag of an image reference.

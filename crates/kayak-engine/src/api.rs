@@ -43,6 +43,11 @@ pub enum ApiError {
     Object { action: &'static str, id: String, source: Box<kube::Error> },
     #[error("failed to list kayak's objects of the kind {kind}")]
     List { kind: String, source: Box<kube::Error> },
+    /// kayak would take it over, and delete it when the add-on is disabled.
+    #[error(
+        "{0} exists, but is not kayak's: remove it, or set `storage.enabled`, `metrics.server` or `ingress.enabled` to `false`"
+    )]
+    Foreign(ObjectId),
 }
 
 impl ApiError {
@@ -57,13 +62,14 @@ impl ApiError {
                 kube::Error::Api(status) => Some(status),
                 _ => None,
             },
-            Self::Kubeconfig(_) | Self::Client(_) | Self::List { .. } => None,
+            Self::Kubeconfig(_) | Self::Client(_) | Self::List { .. } | Self::Foreign(_) => None,
         }
     }
 
     /// Whether the API rejects the object itself, such as a change of an immutable field.
     pub fn is_refusal(&self) -> bool {
-        self.status().is_some_and(|status| matches!(status.code, 400 | 422))
+        matches!(self, Self::Foreign(_))
+            || self.status().is_some_and(|status| matches!(status.code, 400 | 422))
     }
 
     /// Whether the object's namespace does not exist.

@@ -2,7 +2,9 @@
 
 use kayak_core::audit::{Finding, audit};
 use kayak_core::cluster::{Cluster, Node};
+use kayak_core::node::Status;
 use kayak_core::paths::BINARY;
+use kayak_core::services::Summary;
 use serde::de::DeserializeOwned;
 
 use crate::cluster::cluster_spec;
@@ -24,6 +26,8 @@ pub struct Audit {
     pub findings: Vec<Finding>,
     /// Whether the firewall rules that protect the cluster's network exist.
     pub guarded: bool,
+    /// The LoadBalancer Services that have an address. The kernel forwards their ports without a socket.
+    pub services: Vec<Summary>,
 }
 
 pub async fn look(cluster: &Cluster, driver: &dyn Driver) -> Result<Audit, AuditError> {
@@ -32,7 +36,12 @@ pub async fn look(cluster: &Cluster, driver: &dyn Driver) -> Result<Audit, Audit
         let sockets: Vec<_> = run(cluster, node, driver, "sockets").await?;
         findings.extend(audit(cluster, node, &sockets));
     }
-    Ok(Audit { findings, guarded: driver.is_guarded(&cluster_spec(cluster)).await? })
+    let mut services = match cluster.nodes.first() {
+        Some(node) => run::<Status>(cluster, node, driver, "agent-status").await?.services,
+        None => Vec::new(),
+    };
+    services.retain(|service| !service.assignment.addresses().is_empty());
+    Ok(Audit { findings, services, guarded: driver.is_guarded(&cluster_spec(cluster)).await? })
 }
 
 /// Runs `kayak COMMAND --output=json` in a node, and parses the output.

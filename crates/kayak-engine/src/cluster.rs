@@ -101,6 +101,8 @@ impl ClusterHandle {
                 .chain(cluster.ca_bundle.as_ref().map(trusted))
                 .chain(backups.map(|host| Mount { host, node: BACKUP_DIR.into(), writable: true }))
                 .collect(),
+            storage: cluster.config.storage.path.clone(),
+            publishes: node.role == Role::Controller && !cluster.config.network.publish.is_empty(),
             command: NodeSpec::init(),
         }
     }
@@ -214,6 +216,7 @@ pub fn cluster_spec(cluster: &Cluster) -> ClusterSpec {
         service_ranges: network.services.all().collect(),
         api_address: Some(cluster.api_node_ip()),
         egress: network.egress,
+        publish: network.publish.clone(),
     }
 }
 

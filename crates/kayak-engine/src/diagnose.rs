@@ -114,6 +114,7 @@ mod tests {
         let held = held.into_iter().filter(|(check, _)| failed.iter().all(|(failed, _)| failed != check));
         let held: Vec<_> = held.map(|it| CheckReport { holds: Some(true), ..check(it) }).collect();
         let report = Report {
+            applications: crate::status::ApplicationsReport::default(),
             cluster: "home".into(),
             healthy: false,
             nodes: Vec::new(),

@@ -34,4 +34,5 @@ pub mod status;
 pub mod stored;
 pub mod support;
 pub mod upgrade;
+pub mod volumes;
 pub mod webhooks;

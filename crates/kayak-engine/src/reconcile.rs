@@ -12,7 +12,7 @@ use kayak_core::object::{Object, ObjectId};
 use kayak_core::pki::is_root;
 use kayak_core::plan::{
     ContainerState, Desired, Fact, Misnamed, Named, NodeSeen, Observed, PhaseId, Plan, Relabelling, Step,
-    Update, Violation, is_former_secret, lint, plan, relabelling,
+    Update, Violation, is_pruned, lint, plan, relabelling,
 };
 use serde::{Deserialize, Serialize};
 
@@ -203,8 +203,7 @@ fn report_exceptions(decision: &Decision, named: &Named, report: Listener<'_>) {
             }
         }
     }
-    let is_removed =
-        |id: &ObjectId| is_former_secret(id) || named.remove.iter().any(|name| id.is_called(name));
+    let is_removed = |id: &ObjectId| is_pruned(id) || named.remove.iter().any(|name| id.is_called(name));
     for object in observed.stale_objects().into_iter().filter(|id| !is_removed(id)) {
         report(Event::Stale { object });
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use camino::Utf8Path;
+use camino::{Utf8Path, Utf8PathBuf};
 use futures::StreamExt as _;
 use kayak_core::assets::Content;
 use kayak_core::config::{Config, RefusedChange};
@@ -14,6 +14,7 @@ use kayak_core::plan::{Check, ContainerState, Observed};
 use crate::cluster::ClusterHandle;
 use crate::driver::DriverError;
 use crate::execute::{ExecuteError, remove_member};
+use crate::volumes;
 
 /// The timeout of an agent's status.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -33,9 +34,15 @@ pub enum SettingError {
     OtherCa(&'static str),
     #[error("failed to read the cluster's present configuration")]
     Node(#[source] DriverError),
+    /// Their pods would not start again.
+    #[error("`storage.path` changes, but the volumes in `{from}` are not in `{to}`, or are still in use")]
+    Volumes { from: Utf8PathBuf, to: Utf8PathBuf },
+    #[error("failed to list the volumes")]
+    Unlisted(#[from] std::io::Error),
 }
 
 pub(crate) async fn check(cluster: &ClusterHandle, seen: &Observed) -> Result<(), SettingError> {
+    check_volumes(cluster, seen).await?;
     let changes = |node: &str, file: &String| {
         let node = seen.nodes.get(node).filter(|node| node.container != ContainerState::Absent);
         node.is_some_and(|node| node.stale_files.contains(file))
@@ -79,6 +86,23 @@ pub(crate) async fn check(cluster: &ClusterHandle, seen: &Observed) -> Result<()
                 node: node.name.clone(),
                 source: Box::new(source),
             })?;
+        }
+    }
+    Ok(())
+}
+
+async fn check_volumes(cluster: &ClusterHandle, seen: &Observed) -> Result<(), SettingError> {
+    for node in &cluster.assets.cluster.nodes {
+        let desired = cluster.node_spec(node);
+        let present = cluster.driver.spec(&desired.id).await.map_err(SettingError::Node)?;
+        let Some(present) = present.filter(|present| present.storage != desired.storage) else { continue };
+        let [Some(from), Some(to)] = [present, desired].map(|it| volumes::directory(&*cluster.driver, &it))
+        else {
+            continue;
+        };
+        let runs = seen.nodes.get(&node.name).is_some_and(|node| node.container == ContainerState::Running);
+        if volumes::names(&from)?.iter().any(|name| runs || !to.join(name).exists()) {
+            return Err(SettingError::Volumes { from, to });
         }
     }
     Ok(())

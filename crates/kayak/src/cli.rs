@@ -69,6 +69,8 @@ enum Command {
     /// Explain the phases of `up`, and how to do them by hand
     Phases,
     Status(commands::status::StatusArgs),
+    Dashboard(commands::dashboard::DashboardArgs),
+    Monitoring(commands::monitoring::MonitoringArgs),
     Certs(commands::certs::CertsArgs),
     Support(commands::support::SupportArgs),
     Drill(commands::drill::DrillArgs),
@@ -147,6 +149,8 @@ impl Cli {
             Command::Join(args) => commands::join::run(&cx, &args),
             Command::Phases => commands::phases::run(&cx),
             Command::Status(args) => commands::status::run(&cx, &args),
+            Command::Dashboard(args) => commands::dashboard::run(&cx, &args),
+            Command::Monitoring(args) => commands::monitoring::run(&cx, &args),
             Command::Certs(args) => commands::certs::run(&cx, &args),
             Command::Support(args) => commands::support::run(&cx, &args),
             Command::Drill(args) => commands::drill::run(&cx, &args),

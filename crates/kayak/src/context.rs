@@ -8,6 +8,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 use kayak_bundle::{Bundle, Catalog, Options, build};
 use kayak_core::assets::{Assets, KUBECONFIG};
 use kayak_core::cluster::Images;
+use kayak_core::config::Config;
 use kayak_core::plan::{ContainerState, Observed};
 use kayak_engine::cluster::ClusterHandle;
 use kayak_engine::dirs::{Dirs, RUN};
@@ -137,13 +138,29 @@ impl Context {
     /// Opens the bundle, and builds it first if it lacks an image of this kayak.
     /// `kubernetes` is a minor version, if not the default one.
     pub fn bundle(&self, progress: &Progress, kubernetes: Option<&str>) -> Result<Bundle, CommandError> {
-        self.build_bundle(progress, kubernetes).map_err(CommandError::from_cause)
+        self.build_bundle(progress, kubernetes, &[]).map_err(CommandError::from_cause)
     }
 
-    pub fn build_bundle(&self, progress: &Progress, kubernetes: Option<&str>) -> Result<Bundle, Cause> {
-        let options =
-            Options { kubernetes: kubernetes.map(str::to_owned), ..Options::in_cache(&self.dirs.cache) };
-        match Bundle::complete(&options.bundle, &Catalog::with_kubernetes(kubernetes)?.references())? {
+    /// As [`Self::bundle`], with the add-ons of a cluster.
+    pub fn bundle_for(&self, progress: &Progress, config: &Config) -> Result<Bundle, CommandError> {
+        self.build_bundle(progress, config.kubernetes.as_deref(), &config.add_ons())
+            .map_err(CommandError::from_cause)
+    }
+
+    pub fn build_bundle(
+        &self,
+        progress: &Progress,
+        kubernetes: Option<&str>,
+        add_ons: &[&str],
+    ) -> Result<Bundle, Cause> {
+        let options = Options {
+            kubernetes: kubernetes.map(str::to_owned),
+            add_ons: add_ons.iter().map(ToString::to_string).collect(),
+            ..Options::in_cache(&self.dirs.cache)
+        };
+        let catalog =
+            Catalog::with_kubernetes(kubernetes)?.with_add_ons(|it| options.add_ons.contains(&it.name));
+        match Bundle::complete(&options.bundle, &catalog.references())? {
             Some(bundle) => Ok(bundle),
             None => Ok(build(&options, |event| progress.build_event(&event))?),
         }

@@ -218,6 +218,10 @@ fn reconcile(error: &ReconcileError) -> (Kind, Vec<String>) {
         ReconcileError::Setting(SettingError::Refused(_) | SettingError::OtherCa(_)) => {
             (Kind::Usage, "restore the setting, or create a cluster with another `name`")
         }
+        ReconcileError::Setting(SettingError::Unlisted(_)) => (Kind::Failed, "check the disk of the volumes"),
+        ReconcileError::Setting(SettingError::Volumes { .. }) => {
+            (Kind::Usage, "run `kayak stop`, move the directory with `mv -T`, and run this again")
+        }
         ReconcileError::Setting(SettingError::Needed { .. }) => {
             (Kind::Failed, "start the controllers of other machines first: `kayak resume` there")
         }

@@ -11,7 +11,10 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Create and remove a cluster", &["config", "preflight", "up", "plan", "upgrade", "down"]),
     ("Join machines", &["token", "join"]),
     ("Stop and start a cluster", &["stop", "resume", "enable", "disable"]),
-    ("Check and repair a cluster", &["status", "audit", "certs", "support", "recover"]),
+    (
+        "Check and repair a cluster",
+        &["status", "dashboard", "monitoring", "audit", "certs", "support", "recover"],
+    ),
     ("Keep the data of a cluster", &["backup", "restore", "etcd"]),
     ("Use a cluster", &["kubectl", "kubeconfig", "image", "node"]),
     ("Learn and test", &["phases", "drill", "render", "start"]),
@@ -23,6 +26,7 @@ Exit codes:
   0  success; with `status`: the cluster is healthy; with `audit`: no findings
   1  the command failed; the message says what was changed
   2  the command line or a file is invalid; nothing was changed
+  3  with `plan --detailed-exitcode`: there is something to do
 `kubectl`, `etcd ctl` and `node shell` return the exit code of the program that they run.";
 
 pub fn command() -> Command {
@@ -73,7 +77,7 @@ mod tests {
     use crate::cli::without_json;
 
     const WITH_JSON: &str = "\
-        backup get, backup keygen, backup list, backup show, restore, \
+        backup get, backup keygen, backup list, backup show, restore, dashboard, monitoring, \
         etcd adopt, etcd defrag, etcd members, etcd move-leader, etcd status, \
         audit, bundle build, bundle export, bundle import, bundle ls, bundle verify, certs renew, certs rotate-ca, config diff, \
         config edit, config schema, config show, config validate, disable, down, drill, enable, \

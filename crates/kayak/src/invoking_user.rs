@@ -73,8 +73,22 @@ impl InvokingUser {
         }
     }
 
+    /// Whether this process has more rights than the user.
+    pub fn is_elevated(&self) -> bool {
+        self.ids.is_some()
+    }
+
     pub fn home(&self) -> Result<&Utf8Path, InvokingUserError> {
         self.home.as_deref().ok_or(InvokingUserError::NoHome)
+    }
+
+    /// Returns the file that the user's kubectl would change.
+    pub fn kubeconfig(&self) -> Result<Utf8PathBuf, InvokingUserError> {
+        let listed = std::env::var("KUBECONFIG").unwrap_or_default();
+        match listed.split(':').find(|path| !path.is_empty()) {
+            Some(first) => Ok(first.into()),
+            None => Ok(self.home()?.join(".kube/config")),
+        }
     }
 
     /// Runs a closure as the user: new files belong to them, and symbolic links in their directories cannot give access to

@@ -10,6 +10,7 @@ mod cli;
 mod commands;
 mod configuration;
 mod context;
+mod dashboard;
 mod error;
 mod etcd;
 mod help;
@@ -21,6 +22,7 @@ mod preflight;
 mod report;
 mod session;
 mod status_text;
+mod volumes;
 
 use std::process::ExitCode;
 

@@ -81,8 +81,9 @@ fn nodes(cx: &Context, cluster: &Cluster) -> Nodes {
         for node in &cluster.nodes {
             let id = NodeId::new(cluster.name(), &node.name);
             nodes.states.push(driver.state(&id).await?);
-            let mounts = driver.spec(&id).await?.into_iter().flat_map(|spec| spec.mounts);
-            nodes.mounted.extend(mounts.map(|mount| mount.host));
+            if let Some(spec) = driver.spec(&id).await? {
+                nodes.mounted.extend(spec.mounts.into_iter().map(|mount| mount.host).chain(spec.storage));
+            }
         }
         Ok(nodes)
     };

@@ -46,11 +46,11 @@ impl<'a> Session<'a> {
     ) -> Result<ExitCode, CommandError> {
         let (cx, config) = (self.cx, &configuration.config);
         let kept = asset_dir::read_cluster(&cx.dirs.assets(&config.name))?;
-        let images = images(config.kubernetes.as_deref())?;
+        let images = images(config.kubernetes.as_deref())?.used_by(config);
         if kept.is_none_or(|kept| !kept.images.has_tags_of(&images)) {
             // A cluster refers to its images by digest, which is only known of a built bundle.
             let progress = Progress::new(cx.output);
-            cx.bundle(&progress, config.kubernetes.as_deref())?;
+            cx.bundle_for(&progress, config)?;
             progress.finish();
         }
         let rendering = block_on(configuration.render_kept(cx, &mut named))?;
@@ -92,6 +92,7 @@ impl<'a> Session<'a> {
             }
         };
         let kubernetes = assets.cluster.config.kubernetes.clone();
+        let add_ons = assets.cluster.config.add_ons();
         let options = Options {
             directory: &cx.dirs.assets(assets.cluster.name()),
             issued: &issued,
@@ -99,7 +100,7 @@ impl<'a> Session<'a> {
             until: args.until,
             timeout: args.timeout(),
             recorded,
-            build_bundle: &|| cx.build_bundle(&progress, kubernetes.as_deref()).map(drop),
+            build_bundle: &|| cx.build_bundle(&progress, kubernetes.as_deref(), &add_ons).map(drop),
         };
         let finished = block_on(async {
             let driver = cx.driver()?;
@@ -211,6 +212,7 @@ fn summary(cx: &Context, name: &str, start: Instant) -> Result<(), CommandError>
         "kubectl -n kube-system get pods",
         "kubectl -n kube-system logs daemonset/kube-apiserver",
         "image load app.tar",
+        "dashboard",
     ] {
         report::note(&format!("  {kayak} {command}"));
     }

@@ -1,8 +1,10 @@
 //! Prints a status report as text: problems first, then one table per part of the cluster.
 
+mod applications;
 mod etcd;
 mod metrics;
 
+pub use applications::services;
 pub use etcd::{etcd, etcd_warnings, last_backup, megabytes, time_and_age};
 pub use metrics::metrics;
 
@@ -35,6 +37,8 @@ pub fn lines(report: &Report) -> Vec<String> {
         report.vip.iter().flat_map(vip).collect(),
         components(&report.components),
         user_pods(&report.nodes),
+        applications::storage(&report.applications.storage),
+        services(&report.applications.services),
         passed.map(check).chain(first_to_expire(&report.certificates)).collect(),
     ];
     sections.into_iter().filter(|section| !section.is_empty()).collect::<Vec<_>>().join(&String::new())
@@ -44,6 +48,7 @@ pub fn lines(report: &Report) -> Vec<String> {
 pub fn problems(report: &Report) -> Vec<String> {
     let found = report.problems.iter().map(problem).chain(failed(&report.checks));
     let found = found.chain(report.nodes.iter().flat_map(node_problems));
+    let found = found.chain(report.applications.warnings.iter().map(|warning| format!("! {warning}")));
     found.chain(etcd_warnings(&report.etcd)).chain(expiring(&report.certificates)).collect()
 }
 
@@ -97,7 +102,7 @@ fn or_unknown(text: Option<String>) -> String {
     text.unwrap_or_else(|| "?".into())
 }
 
-fn yes_or_no(answer: Option<bool>) -> &'static str {
+pub fn yes_or_no(answer: Option<bool>) -> &'static str {
     match answer {
         Some(true) => "yes",
         Some(false) => "no",
@@ -259,6 +264,7 @@ mod tests {
             fixes: Vec::new(),
         };
         Report {
+            applications: kayak_engine::status::ApplicationsReport::default(),
             cluster: "lab".into(),
             healthy: false,
             nodes: vec![node("controller-0", Some(true)), node("controller-1", None)],

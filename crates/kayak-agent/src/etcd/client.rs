@@ -147,6 +147,10 @@ impl Client {
         self.call(self.cluster().member_promote(MemberPromoteRequest { id })).await.map(drop)
     }
 
+    pub(crate) async fn leads(&self) -> Result<bool, ClientError> {
+        Ok(self.status().await?.is_leader())
+    }
+
     pub(super) async fn status(&self) -> Result<StatusResponse, ClientError> {
         self.call(self.maintenance().status(StatusRequest {})).await
     }

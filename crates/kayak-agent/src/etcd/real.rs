@@ -299,6 +299,7 @@ fn nodes(root: &Path, count: u8) -> Vec<Node> {
 fn cluster(count: u8) -> Cluster {
     let name = String::from("image");
     let images = Images {
+        add_ons: [].into(),
         kubernetes_version: "v1.36.3".into(),
         node: name.clone(),
         kubernetes: name.clone(),

@@ -1,12 +1,9 @@
 //! Serves a controller's images and programs to nodes of the cluster, read-only.
 
-use std::collections::HashMap;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
@@ -18,116 +15,41 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use k8s_openapi::api::core::v1::ConfigMap;
-use kayak_core::chain::chain;
 use kayak_core::names::{JOINED_CONFIG_MAP, NODES_CONFIG_MAP};
-use kayak_core::paths::{CA_FILE, CRI_SOCKET, KUBELET_PKI};
+use kayak_core::paths::CRI_SOCKET;
 use kayak_cri::containerd::Descriptor;
 use kube::Api;
-use rustls::ServerConfig;
-use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
-use rustls_pki_types::PrivateKeyDer;
-use rustls_pki_types::pem::PemObject as _;
 use tokio::fs::File;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
-use tokio::time::timeout;
-use tokio_rustls::TlsAcceptor;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::request::Wanted;
-use crate::cluster::{self, ApiError, ClusterError};
+use crate::cluster::{self, ApiError};
+use crate::https_server::{Failure, Server, Stream};
 use crate::programs;
 use crate::status::StatusStore;
-use crate::tls::{TlsError, certificates, roots};
 
 const BLOBS: &str = "/var/lib/containerd/io.containerd.content.v1.content/blobs/sha256";
-/// Of each client, so that none uses up the agent's. containerd opens a few for each image.
-const CONNECTIONS: usize = 64;
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY: Duration = Duration::from_secs(1);
 /// Larger manifests are not read; containerd refuses them too.
 const LARGEST_MANIFEST: i64 = 4 << 20;
 const CHUNK: usize = 256 << 10;
-const SUBJECT: &str = "image server";
 
 type Body = StreamBody<BoxStream<'static, io::Result<Frame<Bytes>>>>;
 
-#[derive(Debug, thiserror::Error)]
-enum ServerError {
-    #[error(transparent)]
-    Tls(#[from] TlsError),
-    #[error("failed to verify clients by the cluster's CA")]
-    Verifier(#[source] VerifierBuilderError),
-    #[error("the TLS handshake failed")]
-    Handshake(#[source] io::Error),
-    #[error("the client is no node of the cluster")]
-    Stranger,
-    #[error(transparent)]
-    Cluster(#[from] ClusterError),
-    #[error("failed to look up the client among the cluster's nodes")]
-    Nodes(#[source] ApiError),
-    #[error("failed to serve the connection")]
-    Serve(#[source] hyper::Error),
-}
-
 pub(crate) async fn run(address: SocketAddr, kubeconfig: String, status_store: StatusStore) {
-    loop {
-        let Err(error) = listen(address, &kubeconfig, &status_store).await;
-        status_store.trouble(SUBJECT, &format!("Other nodes cannot pull images from this one: {error}."));
-        tokio::time::sleep(RETRY).await;
-    }
+    let server = Server { subject: "image server", address, verifies_clients: true };
+    server.run(&status_store, move |stream| serve(stream, kubeconfig)).await;
 }
 
-async fn listen(address: SocketAddr, kubeconfig: &str, status_store: &StatusStore) -> io::Result<Infallible> {
-    let listener = TcpListener::bind(address).await?;
-    status_store.resolved(SUBJECT);
-    let mut clients = HashMap::new();
-    loop {
-        let (stream, from) = listener.accept().await?;
-        clients.retain(|_, free: &mut Arc<Semaphore>| free.available_permits() < CONNECTIONS);
-        let free = clients.entry(from.ip()).or_insert_with(|| Arc::new(Semaphore::new(CONNECTIONS)));
-        let Ok(permit) = Arc::clone(free).try_acquire_owned() else { continue };
-        let kubeconfig = kubeconfig.to_owned();
-        tokio::spawn(async move {
-            if let Err(error) = serve(stream, &kubeconfig).await {
-                tracing::info!("refused to serve images to {from}: {}", chain(&error));
-            }
-            drop(permit);
-        });
-    }
-}
-
-async fn serve(stream: TcpStream, kubeconfig: &str) -> Result<(), ServerError> {
-    let accepted = timeout(HANDSHAKE_TIMEOUT, acceptor()?.accept(stream)).await;
-    let stream = accepted.unwrap_or_else(|late| Err(late.into())).map_err(ServerError::Handshake)?;
+async fn serve(stream: Stream, kubeconfig: String) -> Result<(), Failure> {
+    const STRANGER: &str = "the client is no node of the cluster";
     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-    let node = certificate.and_then(|certificate| node_of(certificate)).ok_or(ServerError::Stranger)?;
-    if !is_in_cluster(kubeconfig, &node).await? {
-        return Err(ServerError::Stranger);
+    let node = certificate.and_then(|certificate| node_of(certificate)).ok_or(STRANGER)?;
+    if !is_in_cluster(&kubeconfig, &node).await? {
+        return Err(STRANGER.into());
     }
     let service = service_fn(|request| async move { Ok::<_, Infallible>(answer(&request).await) });
-    let connection =
-        http1::Builder::new().timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), service);
-    connection.await.map_err(ServerError::Serve)
-}
-
-/// Clients need a certificate of the cluster's CA. The files are read for each connection, since the kubelet renews its
-/// certificate.
-fn acceptor() -> Result<TlsAcceptor, ServerError> {
-    let pair = Path::new(KUBELET_PKI).join("kubelet-server-current.pem");
-    let key = PrivateKeyDer::from_pem_file(&pair);
-    let key = key.map_err(|source| TlsError::Read { path: pair.clone(), source })?;
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let authorities = Arc::new(roots(Path::new(CA_FILE))?);
-    let verifier = WebPkiClientVerifier::builder_with_provider(authorities, Arc::clone(&provider));
-    let config = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(TlsError::Setup)?
-        .with_client_cert_verifier(verifier.build().map_err(ServerError::Verifier)?)
-        .with_single_cert(certificates(&pair)?, key)
-        .map_err(TlsError::Setup)?;
-    Ok(TlsAcceptor::from(Arc::new(config)))
+    Ok(http1::Builder::new().timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), service).await?)
 }
 
 /// Returns the name of the node that a kubelet's certificate is for.
@@ -142,11 +64,11 @@ fn node_of(certificate: &[u8]) -> Option<String> {
 }
 
 /// The certificate of a removed node stays valid for up to a year.
-async fn is_in_cluster(kubeconfig: &str, node: &str) -> Result<bool, ServerError> {
+async fn is_in_cluster(kubeconfig: &str, node: &str) -> Result<bool, Failure> {
     let client = cluster::client_of_own_server(kubeconfig).await?;
     let maps: Api<ConfigMap> = Api::namespaced(client, "kube-system");
     for name in [NODES_CONFIG_MAP, JOINED_CONFIG_MAP] {
-        let map = maps.get_opt(name).await.map_err(|error| ServerError::Nodes(error.into()))?;
+        let map = maps.get_opt(name).await.map_err(ApiError::from)?;
         if map.and_then(|map| map.data).is_some_and(|data| data.contains_key(node)) {
             return Ok(true);
         }

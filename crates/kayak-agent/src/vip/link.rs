@@ -13,7 +13,7 @@ use crate::netlink::{self, LinkAddress, SCOPE_GLOBAL};
 use crate::pod_network::link::{self, LinkError as UnknownLink};
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum LinkError {
+pub(crate) enum LinkError {
     #[error(transparent)]
     Unknown(#[from] UnknownLink),
     #[error(transparent)]
@@ -41,18 +41,18 @@ pub(super) enum LinkError {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct VirtualAddress {
-    pub(super) address: IpAddr,
+pub(crate) struct VirtualAddress {
+    pub(crate) address: IpAddr,
     /// The address's label on the link, by which `kayak` finds it when it cleans up a machine.
-    pub(super) label: String,
+    pub(crate) label: String,
     /// The address is added to the link of the node's own address, unless an interface is configured.
-    pub(super) node_address: IpAddr,
-    pub(super) interface: Option<String>,
+    pub(crate) node_address: IpAddr,
+    pub(crate) interface: Option<String>,
 }
 
 impl VirtualAddress {
     /// Adds the address until the result is dropped.
-    pub(super) fn add(&self) -> Result<Held, LinkError> {
+    pub(crate) fn add(&self) -> Result<Held, LinkError> {
         let (address, link) = (self.address, self.link()?);
         let link_address = LinkAddress { label: Some(&self.label), ..on_link(address, &link)? };
         netlink::add(&link_address).map_err(|source| LinkError::Add {
@@ -66,7 +66,7 @@ impl VirtualAddress {
     }
 
     /// Removes the address if a killed agent left it.
-    pub(super) fn remove_stale(&self) -> Result<(), LinkError> {
+    pub(crate) fn remove_stale(&self) -> Result<(), LinkError> {
         if !is_here(self.address)? {
             return Ok(());
         }
@@ -83,7 +83,7 @@ impl VirtualAddress {
 
 /// The address, while it is on the link.
 #[derive(Debug)]
-pub(super) struct Held {
+pub(crate) struct Held {
     address: IpAddr,
     link: String,
     announcing: JoinSet<()>,

@@ -7,7 +7,7 @@
 mod announce;
 mod election;
 mod lease;
-mod link;
+pub(crate) mod link;
 
 use std::convert::Infallible;
 use std::time::Duration;

@@ -1,6 +1,9 @@
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+
+use crate::config::Config;
+use crate::names::ADD_ONS;
 
 /// The cluster's image references.
 ///
@@ -18,6 +21,9 @@ pub struct Images {
     pub coredns: String,
     pub flannel: String,
     pub pause: String,
+    /// By name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub add_ons: BTreeMap<String, String>,
 }
 
 impl Images {
@@ -34,7 +40,18 @@ impl Images {
             coredns: image("coredns")?,
             flannel: image("flannel")?,
             pause: image("pause")?,
+            add_ons: ADD_ONS
+                .into_iter()
+                .map(|name| Ok((name.into(), image(name)?)))
+                .collect::<Result<_, E>>()?,
         })
+    }
+
+    /// Leaves out the add-ons that are disabled.
+    #[must_use]
+    pub fn used_by(mut self, config: &Config) -> Self {
+        self.add_ons.retain(|name, _| config.add_ons().contains(&name.as_str()));
+        self
     }
 
     /// Adds digests to the tags of pods' images. `digest` looks up a tag in this machine's bundle, and `kept` has the
@@ -50,6 +67,9 @@ impl Images {
         add(&mut self.coredns, kept.map(|kept| &kept.coredns));
         add(&mut self.flannel, kept.map(|kept| &kept.flannel));
         add(&mut self.pause, kept.map(|kept| &kept.pause));
+        for (name, tag) in &mut self.add_ons {
+            add(tag, kept.and_then(|kept| kept.add_ons.get(name)));
+        }
         self
     }
 
@@ -62,7 +82,7 @@ impl Images {
             }
             None => present.contains(*image),
         };
-        self.of_pods().into_iter().filter(|image| !is_present(image)).cloned().collect()
+        self.of_pods().filter(|image| !is_present(image)).cloned().collect()
     }
 
     /// Whether both are of the same version, built from the same sources or not.
@@ -75,8 +95,10 @@ impl Images {
         [&self.node].into_iter().chain(self.of_pods()).map(|image| tag(image).to_owned()).collect()
     }
 
-    fn of_pods(&self) -> [&String; 5] {
+    fn of_pods(&self) -> impl Iterator<Item = &String> {
         [&self.kubernetes, &self.etcd, &self.coredns, &self.flannel, &self.pause]
+            .into_iter()
+            .chain(self.add_ons.values())
     }
 }
 
@@ -127,9 +149,12 @@ mod tests {
     fn image_of_another_build_is_missing() {
         let (tags, a, b) = (images(None), images(Some("sha256:a")), images(Some("sha256:b")));
         let names = |name: &str| [format!("kayak.local/{name}:v1"), format!("kayak.local/{name}@sha256:a")];
-        let present =
-            ["kubernetes", "etcd", "coredns", "flannel", "pause"].iter().flat_map(|it| names(it)).collect();
-        assert_eq!(b.missing(&present).len(), 5);
+        let present = ["kubernetes", "etcd", "coredns", "flannel", "pause"]
+            .iter()
+            .chain(&ADD_ONS)
+            .flat_map(|it| names(it))
+            .collect();
+        assert_eq!(b.missing(&present).len(), 8);
         assert!(a.missing(&present).is_empty() && tags.missing(&present).is_empty());
         assert!(a.has_tags_of(&b) && a.has_tags_of(&tags));
     }

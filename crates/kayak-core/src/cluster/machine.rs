@@ -49,6 +49,10 @@ pub enum ResolveError {
     /// The interface's own address cannot move to another controller.
     #[error("`api.vip: {vip}` is the address of `{name}` itself; use a free one of the same network")]
     OwnVip { vip: IpAddr, name: String },
+    #[error(
+        "`network.loadBalancer.addresses` contains {address}, the address of `{name}`; use free ones of its network"
+    )]
+    InPool { address: IpAddr, name: String },
 }
 
 fn candidates(interfaces: &[String]) -> String {
@@ -63,7 +67,12 @@ pub(super) fn node_address(
 ) -> Result<IpAddr, ResolveError> {
     let network = &config.network;
     let name = network.interface.clone().unwrap_or_default();
-    let own = machine.interfaces.get(&name).map(|all| permanent(all, is_ipv4)).unwrap_or_default();
+    let mut own = machine.interfaces.get(&name).map(|all| permanent(all, is_ipv4)).unwrap_or_default();
+    let pool = network.load_balancer.pool();
+    if let Some(&address) = own.first().filter(|first| pool.contains(first)) {
+        return Err(ResolveError::InPool { address, name });
+    }
+    own.retain(|address| !pool.contains(address));
     // The interface may currently have the virtual IP too.
     let Some(address) = own.iter().copied().find(|address| Some(*address) != config.api.vip) else {
         if let Some(&vip) = own.first() {

@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::flags::{STRONG_CIPHERS, flags};
 use super::spec::{Component, Entry, Env, HostDir, Workload, instance_probes};
@@ -99,16 +99,18 @@ pub(super) fn component(cluster: &Cluster, keys: &KeyStore) -> Result<Component,
     if cluster.config.join {
         command.push("--enable-bootstrap-token-auth=true".into());
     }
+    let mut entry = vec![
+        // Without etcd the API server would exit after 20 s, and sit in a crash loop when etcd is back. `/health`
+        // succeeds on a learner, which rejects the API server's requests. It fails on a member with a full disk, which
+        // still answers reads and can be repaired through the API.
+        format!("--wait={ETCD_URL}/readyz"),
+        format!("--wait-ca={}", file("etcd-ca.crt")),
+        format!("--wait-cert={}", file("etcd-client.crt")),
+        format!("--wait-key={}", file("etcd-client.key")),
+    ];
+    entry.extend(single_sign_on(cluster));
     Ok(Component {
-        // Without etcd the API server would exit after 20 s, and sit in a crash loop when etcd is back.
-        entry: Some(Entry::instance(vec![
-            // `/health` succeeds on a learner, which rejects the API server's requests. It fails on a member with a
-            // full disk, which still answers reads and can be repaired through the API.
-            format!("--wait={ETCD_URL}/readyz"),
-            format!("--wait-ca={}", file("etcd-ca.crt")),
-            format!("--wait-cert={}", file("etcd-client.crt")),
-            format!("--wait-key={}", file("etcd-client.key")),
-        ])),
+        entry: Some(Entry::instance(entry)),
         secrets: secrets(keys, cluster.config.pod_security)?,
         host_dirs: vec![HostDir { name: "audit", path: "/var/log/kubernetes", writable: true }],
         env: vec![Env::Field("POD_UID", "metadata.uid")],
@@ -149,7 +151,7 @@ fn secrets(keys: &KeyStore, pod_security: PodSecurity) -> Result<BTreeMap<String
         ("tls.crt", chain),
         ("service-account.pub", Secret::new(account.certificate.clone())),
         ("service-account.key", account.key.clone()),
-        ("authentication.yaml", Secret::new(authentication())),
+        ("authentication.yaml", Secret::new(to_yaml(&authentication()))),
         ("encryption.yaml", encryption(&keys.encryption_keys()?)),
         ("audit-policy.yaml", Secret::new(audit_policy())),
         ("admission.yaml", Secret::new(admission(pod_security))),
@@ -159,13 +161,21 @@ fn secrets(keys: &KeyStore, pod_security: PodSecurity) -> Result<BTreeMap<String
 }
 
 /// Anonymous clients may only read the API server's health, for probes and load balancers.
-fn authentication() -> String {
+fn authentication() -> Value {
     let paths: Vec<_> = ["/livez", "/readyz", "/healthz"].iter().map(|p| json!({ "path": p })).collect();
-    to_yaml(&json!({
+    json!({
         "apiVersion": "apiserver.config.k8s.io/v1",
         "kind": "AuthenticationConfiguration",
         "anonymous": { "enabled": true, "conditions": paths },
-    }))
+    })
+}
+
+/// Puts the user's authenticators into the pod. In the node's file, a bad one would keep the checkpoint from starting too.
+fn single_sign_on(cluster: &Cluster) -> Option<String> {
+    let mut config = authentication();
+    config["jwt"] = Some(cluster.config.api.authenticators()).filter(|all| !all.is_empty())?.into();
+    // The kubelet expands `$(NAME)`.
+    Some(format!("--file=authentication-config={config}").replace('$', "$$"))
 }
 
 fn encryption(keys: &[(String, Secret)]) -> Secret {

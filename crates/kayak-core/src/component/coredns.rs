@@ -1,28 +1,22 @@
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::IpAddr;
 
 use serde_json::json;
 
-use super::flags::flags;
 use super::spec::{Component, Probe, Probes, Workload};
 use crate::cluster::Cluster;
 use crate::names::COREDNS;
 use crate::object::{Object, account, cluster_role, cluster_role_binding, object, service_account};
 use crate::paths::config_dir;
-use crate::pki::{Authority, KeyStore, MissingKey};
+use crate::pki::{KeyStore, MissingKey};
 
 pub(super) fn component(cluster: &Cluster, keys: &KeyStore) -> Result<Component, MissingKey> {
-    let command = flags("/coredns", &[]);
-    let conf = format!("{}/Corefile", config_dir(COREDNS));
+    let command = vec!["/coredns".into(), "-conf".into(), format!("{}/Corefile", config_dir(COREDNS))];
+    // A second replica helps only with more than one node.
+    let workload = Workload::Deployment(if cluster.nodes.len() > 1 { 2 } else { 1 });
+    let mut component = Component::on_pod_network(COREDNS, &cluster.images.coredns, workload, command, keys)?;
+    component.config.extend([("Corefile", corefile(cluster)), ("root.zone", ROOT_ZONE.into())]);
     Ok(Component {
-        command: [command, vec!["-conf".into(), conf]].concat(),
-        config: BTreeMap::from([
-            ("Corefile", corefile(cluster)),
-            ("root.zone", ROOT_ZONE.into()),
-            // Restarts the pods when the CA changes. They would read their own copy again after minutes only.
-            ("ca.crt", keys.ca(Authority::Kubernetes)?.to_owned()),
-        ]),
         probes: Probes {
             startup: Some(Probe::Http("/ready", 8181, None)),
             ready: Some(Probe::Http("/ready", 8181, None)),
@@ -30,23 +24,11 @@ pub(super) fn component(cluster: &Cluster, keys: &KeyStore) -> Result<Component,
         },
         memory: 48,
         capabilities: &["NET_BIND_SERVICE"],
-        host_network: false,
         // Instead of `lameduck`, which would also delay the stop of a node.
         drain: 5,
-        service_account: Some(COREDNS),
         ports: vec![("dns", "UDP", 53), ("dns-tcp", "TCP", 53), ("metrics", "TCP", 9153)],
-        ..Component::new(
-            COREDNS,
-            &cluster.images.coredns,
-            Workload::Deployment(replicas(cluster)),
-            Vec::new(),
-        )
+        ..component
     })
-}
-
-/// A second replica helps only with more than one node.
-fn replicas(cluster: &Cluster) -> u32 {
-    if cluster.nodes.len() > 1 { 2 } else { 1 }
 }
 
 /// An empty root zone. CoreDNS answers SERVFAIL for names that no plugin is responsible for, and clients then try again for

@@ -7,8 +7,11 @@ mod elected;
 pub mod etcd;
 mod flags;
 pub mod flannel;
+mod local_path;
+pub(crate) mod metrics_server;
 pub(crate) mod network;
 mod proxy;
+mod skipper;
 mod spec;
 
 pub(crate) use flags::{STRONG_CIPHERS, set_flags};
@@ -18,7 +21,9 @@ pub use spec::{Component, Entry, Env, HostDir, HostFile, Probe, Probes, Workload
 use flags::set_flag;
 
 use crate::cluster::{Cluster, Node};
-use crate::names::{KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_SCHEDULER};
+use crate::names::{
+    KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_SCHEDULER, LOCAL_PATH, METRICS_SERVER, SKIPPER,
+};
 use crate::object::Object;
 use crate::pki::{KeyStore, MissingKey};
 use crate::ports::SCHEDULER_PORT;
@@ -72,8 +77,24 @@ pub fn self_hosted(cluster: &Cluster, keys: &KeyStore) -> Result<Vec<Component>,
     if let Some(network) = cluster.pod_network() {
         others.insert(1, (network.component)(cluster, keys)?);
     }
+    others.extend(add_ons(cluster, keys)?.into_iter().map(|(component, _)| component));
     components.extend(others.into_iter().map(|component| with_settings(cluster, component)));
     Ok(components)
+}
+
+/// The add-ons that are enabled, each with its other objects.
+pub fn add_ons(cluster: &Cluster, keys: &KeyStore) -> Result<Vec<(Component, Vec<Object>)>, MissingKey> {
+    let (images, mut all) = (&cluster.images.add_ons, Vec::new());
+    if let Some(image) = images.get(LOCAL_PATH) {
+        all.push((local_path::component(cluster, image, keys)?, local_path::objects()));
+    }
+    if let Some(image) = images.get(METRICS_SERVER) {
+        all.push((metrics_server::component(image, keys)?, metrics_server::objects(keys)?));
+    }
+    if let Some(image) = images.get(SKIPPER) {
+        all.push((skipper::component(image, keys)?, skipper::objects()));
+    }
+    Ok(all)
 }
 
 /// The components' service accounts, rights and Services.

@@ -4,7 +4,7 @@ use super::flags::set_flags;
 use crate::cluster::Cluster;
 use crate::config::{Overrides, Resources};
 use crate::paths::{BINARY_DIR, secret_dir};
-use crate::pki::Secret;
+use crate::pki::{Authority, KeyStore, MissingKey, Secret};
 
 /// A component, independent of the form in which it runs ([`crate::form`]).
 #[derive(Clone)]
@@ -122,6 +122,8 @@ pub enum Probe {
     Exec(Vec<String>),
     /// Path, port and host; without a host the pod's address.
     Http(&'static str, u16, Option<&'static str>),
+    /// Path and port at the pod's address.
+    Https(&'static str, u16),
 }
 
 impl Component {
@@ -149,6 +151,23 @@ impl Component {
             grace: 30,
             drain: 0,
         }
+    }
+
+    /// A component on the pod network, with a service account of its name.
+    pub(super) fn on_pod_network(
+        name: &'static str,
+        image: &str,
+        workload: Workload,
+        command: Vec<String>,
+        keys: &KeyStore,
+    ) -> Result<Self, MissingKey> {
+        Ok(Self {
+            // Restarts the pods when the CA changes. They would read their own copy again after minutes only.
+            config: [("ca.crt", keys.ca(Authority::Kubernetes)?.to_owned())].into(),
+            host_network: false,
+            service_account: Some(name),
+            ..Self::new(name, image, workload, command)
+        })
     }
 
     /// Applies the overrides of a profile or the configuration.

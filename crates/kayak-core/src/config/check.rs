@@ -32,6 +32,9 @@ pub(super) fn problems(config: &Config) -> Vec<Problem> {
     registries::problems(config, &mut problems);
     super::backup::problems(&config.backup, &mut problems);
     vip::problems(config, &mut problems);
+    super::load_balancer::problems(config, &mut problems);
+    super::add_ons::problems(config, &mut problems);
+    super::authentication::problems(&config.api, &mut problems);
     problems
 }
 
@@ -71,6 +74,14 @@ fn interface(network: &Network, problems: &mut Vec<Problem>) {
         (1..=15).contains(&name.len()) && name.chars().all(inner) && !["lo", ".", ".."].contains(&name)
     };
     let path = |field: &str| Path::to("network").field(field);
+    for (index, name) in network.publish.iter().enumerate().filter(|(_, name)| !is_name(name)) {
+        let message = format!("`{name}` is not a usable interface");
+        problems.push(Problem::new(
+            path("publish").item(index),
+            message,
+            "such as `eth0`; `ip address` lists them",
+        ));
+    }
     problems.extend(match (network.mode, network.interface.as_deref()) {
         (NetworkMode::Host, None) => Some(Problem::new(
             path("mode"),

@@ -40,7 +40,6 @@ const APISERVER: &[Owned] = &[
         &[
             "admission-control-config-file",
             "audit-policy-file",
-            "authentication-config",
             "client-ca-file",
             "encryption-provider-config",
             "etcd-cafile",
@@ -60,9 +59,10 @@ const APISERVER: &[Owned] = &[
     ),
     // The API server does not start with both.
     owned(
-        "conflicts with kayak's authentication configuration file",
+        "conflicts with the configuration file that kayak writes from `api.oidc` and `api.authentication`",
         &[
             "anonymous-auth",
+            "authentication-config",
             "oidc-ca-file",
             "oidc-client-id",
             "oidc-groups-claim",

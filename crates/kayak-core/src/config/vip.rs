@@ -8,20 +8,24 @@ use super::{Config, Network, NetworkMode};
 
 pub(super) fn problems(config: &Config, problems: &mut Vec<Problem>) {
     let Some(vip) = config.api.vip else { return };
+    let hint = match config.network.mode {
+        NetworkMode::Bridge => "use a free address near the end of `network.nodes`",
+        NetworkMode::Host => "use a free address of the interface's network",
+    };
+    if let Some(reason) = unusable(config, vip) {
+        problems.push(Problem::new(Path::to("api.vip"), format!("`api.vip: {vip}` {reason}"), hint));
+    }
+}
+
+/// Returns why an address cannot move between nodes.
+pub(super) fn unusable(config: &Config, vip: IpAddr) -> Option<String> {
     let network = &config.network;
-    let reason = match network.mode {
+    match network.mode {
         NetworkMode::Bridge if !network.nodes.contains(vip) => {
             Some(format!("is not in `network.nodes: {}`", network.nodes))
         }
         NetworkMode::Bridge => config.owner_of(vip).map(|owner| format!("is {owner}")),
         NetworkMode::Host => unusable_on_host(network, vip),
-    };
-    let hint = match network.mode {
-        NetworkMode::Bridge => "use a free address near the end of `network.nodes`",
-        NetworkMode::Host => "use a free address of the interface's network",
-    };
-    if let Some(reason) = reason {
-        problems.push(Problem::new(Path::to("api.vip"), format!("`api.vip: {vip}` {reason}"), hint));
     }
 }
 

@@ -7,6 +7,7 @@ pub struct MachineSettings {
     registries: Vec<RegistrySettings>,
     proxy: ProxyServer,
     trust_machine: bool,
+    storage: Option<camino::Utf8PathBuf>,
     node: Option<NodeSettings>,
 }
 
@@ -32,6 +33,7 @@ impl MachineSettings {
             registries: std::mem::take(&mut config.registries),
             proxy: std::mem::take(&mut config.network.proxy),
             trust_machine: std::mem::take(&mut config.pki.trust_machine),
+            storage: config.storage.path.take(),
             node: std::mem::take(&mut config.nodes).pop(),
         }
     }
@@ -41,6 +43,7 @@ impl MachineSettings {
         config.registries.clone_from(&self.registries);
         config.network.proxy.clone_from(&self.proxy);
         config.pki.trust_machine = self.trust_machine;
+        config.storage.path.clone_from(&self.storage);
         config.nodes = self.node.clone().into_iter().collect();
     }
 }

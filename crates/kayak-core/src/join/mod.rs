@@ -19,7 +19,9 @@ use serde_json::json;
 
 use crate::admission;
 use crate::cluster::{Cluster, Joined, Node, Role};
-use crate::config::{Api, Components, Config, Environment, Kubelet, NetworkMode, Overrides, Taint};
+use crate::config::{
+    Api, Components, Config, Environment, Kubelet, NetworkMode, Overrides, StorageSettings, Taint,
+};
 use crate::host;
 use crate::names::{INVITATION_CONFIG_MAP, INVITATION_KEY, JOINED_CONFIG_MAP, JOINING_GROUP};
 use crate::object::{Object, cluster_role_binding, config_map, group, object, role_with_binding};
@@ -76,6 +78,8 @@ impl Invitation {
             api: Api { vip: source.api.vip, ..Api::default() },
             components: Components { etcd, ..Components::default() },
             kubelet,
+            metrics: source.metrics.clone(),
+            storage: StorageSettings { path: None, ..source.storage },
             ..Config::default()
         };
         let controllers = cluster.controllers().cloned().collect();

@@ -39,6 +39,7 @@ impl Reserved {
         let names = names.chain([COREDNS, KUBE_PROXY]).chain(pod_network::ALL.map(|it| it.name));
         let addresses = table.iter().flat_map(|row| &row.addresses).copied().map(IpNet::from);
         let network = &cluster.config.network;
+        let addresses = addresses.chain(network.load_balancer.pool().into_iter().map(IpNet::from));
         Self {
             names: names.map(str::to_lowercase).collect(),
             ranges: addresses.chain(network.pods.all()).chain(network.services.all()).collect(),

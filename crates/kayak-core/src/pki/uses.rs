@@ -16,7 +16,7 @@ const AGENTS: &str = "controllers' agents";
 const KUBELET: &str = "the kubelet";
 
 /// Ids with a leading dash follow the node's name.
-const USES: [(&str, &str, &str); 20] = [
+const USES: [(&str, &str, &str); 21] = [
     ("ca", "signs certificates for the API", ROTATION),
     ("etcd-ca", "signs certificates for etcd", ROTATION),
     ("front-proxy-ca", "signs the certificate for aggregated API servers", ROTATION),
@@ -31,6 +31,7 @@ const USES: [(&str, &str, &str); 20] = [
     ("kube-controller-manager", "controller manager to the API", AGENTS),
     ("kube-scheduler", "scheduler to the API", AGENTS),
     ("-serving", "controller manager or scheduler to its clients", AGENTS),
+    ("metrics-server", "metrics-server to the API server", AGENTS),
     ("etcd-health-client", "agents and probes to etcd", AGENTS),
     ("-etcd-server", "etcd to its clients", AGENTS),
     ("-etcd-peer", "etcd to other members", AGENTS),

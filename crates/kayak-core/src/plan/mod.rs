@@ -24,4 +24,4 @@ pub use observed::{
 pub use phase::{Phase, PhaseId, Plan, Skipped, Step};
 pub use planner::{is_control_plane, plan, temporary_mirrors};
 pub use recover::{DataSeen, NotLost, lost_for_good, survivor};
-pub use remove::is_former_secret;
+pub use remove::{is_optional, is_pruned};

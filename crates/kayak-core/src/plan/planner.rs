@@ -52,7 +52,7 @@ pub fn plan(desired: &Desired<'_>, seen: &Observed) -> Plan {
     phases.extend(restarts);
     let steps = Step::apply(passed_on).into_iter().collect();
     phases.push(Phase { id: PhaseId::PassOn, steps, gate: Vec::new() });
-    phases.extend([remove, verify(desired), remove::former_secrets(seen)]);
+    phases.extend([remove, verify(desired), remove::prune(seen)]);
     phases.retain(|phase| !recover::stays(desired) || phase.id <= PhaseId::Temporary);
     // Such a recovery replaces everything that was observed.
     let held = if recover::etcd(desired).is_some() { &BTreeSet::new() } else { &seen.holding };

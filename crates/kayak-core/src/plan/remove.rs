@@ -4,7 +4,10 @@ use super::check::Check;
 use super::desired::Desired;
 use super::observed::{Fact, Observed, node_id};
 use super::phase::{Phase, PhaseId, Step};
-use crate::names::{FLANNEL, KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_PROXY, KUBE_SCHEDULER};
+use crate::names::{
+    ADD_ONS, FLANNEL, KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_PROXY, KUBE_SCHEDULER, METRICS_API,
+    MONITORING_ACCOUNT, NETWORK_POLICY_WARNING, STORAGE_CLASS,
+};
 use crate::object::ObjectId;
 
 /// Removes what the user named: first the pods, while the kubelet can end them, then a controller's vote, then the
@@ -34,7 +37,7 @@ fn delete(mut steps: Vec<Step>, objects: Vec<ObjectId>) -> Phase {
 }
 
 /// Whether an object is a Secret in which earlier versions kept a component's private keys.
-pub fn is_former_secret(id: &ObjectId) -> bool {
+fn is_former_secret(id: &ObjectId) -> bool {
     const COMPONENTS: [&str; 5] =
         [KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_SCHEDULER, KUBE_PROXY, FLANNEL];
     id.kind == "Secret"
@@ -42,8 +45,30 @@ pub fn is_former_secret(id: &ObjectId) -> bool {
         && COMPONENTS.contains(&id.name.as_str())
 }
 
-/// Deletes these Secrets without `--remove`, since a readable key is a risk. Pods of the former revision mount them
-/// until the new ones are ready.
-pub(super) fn former_secrets(seen: &Observed) -> Phase {
-    delete(Vec::new(), seen.stale_objects().into_iter().filter(is_former_secret).collect())
+/// Whether an object has the name of a part that the configuration can disable.
+pub fn is_optional(id: &ObjectId) -> bool {
+    // Roles are called `kayak:NAME` or `kayak:NAME:PURPOSE`.
+    let name = id.name.split(':').nth(1).unwrap_or(&id.name);
+    let others = [METRICS_API, MONITORING_ACCOUNT, NETWORK_POLICY_WARNING, STORAGE_CLASS];
+    if is_of_users(id) {
+        return id.kind == "ServiceAccount" && name == MONITORING_ACCOUNT;
+    }
+    !["Namespace", "Node"].contains(&id.kind.as_str()) && (ADD_ONS.contains(&name) || others.contains(&name))
+}
+
+fn is_of_users(id: &ObjectId) -> bool {
+    id.namespace.as_ref().is_some_and(|namespace| namespace != "kube-system")
+}
+
+/// Whether a stale object is deleted without `--remove`: a readable key, or a part of what the user has disabled.
+pub fn is_pruned(id: &ObjectId) -> bool {
+    is_former_secret(id) || is_optional(id)
+}
+
+/// Comes last, because pods of the former revision mount former Secrets until the new ones are ready.
+pub(super) fn prune(seen: &Observed) -> Phase {
+    let mut phase = delete(Vec::new(), seen.stale_objects().into_iter().filter(is_pruned).collect());
+    // With a finalizer, any user could make `up` wait for ever.
+    phase.gate.retain(|check| !matches!(check, Check::Absent(id) if is_of_users(id)));
+    phase
 }

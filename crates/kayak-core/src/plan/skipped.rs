@@ -6,7 +6,7 @@ use super::observed::{Observed, node_id};
 use super::phase::Skipped;
 use super::recover;
 use crate::cluster::{Cluster, Node};
-use crate::names::COREDNS;
+use crate::names::{ADD_ONS, COREDNS};
 
 pub(super) fn of(desired: &Desired<'_>, seen: &Observed, core: &[&Node]) -> Vec<Skipped> {
     if recover::stays(desired) {
@@ -18,11 +18,11 @@ pub(super) fn of(desired: &Desired<'_>, seen: &Observed, core: &[&Node]) -> Vec<
     network.into_iter().chain(dead).collect()
 }
 
-/// Whether a check can hold. Without a pod network, nodes do not become Ready and CoreDNS does not start.
+/// Whether a check can hold. Without a pod network, nodes do not become Ready and neither CoreDNS nor add-ons start.
 pub(super) fn can_hold(cluster: &Cluster, check: &Check) -> bool {
     let needs_network = match check {
         Check::NodeReady(_) => true,
-        Check::RolledOut(id) => id.name == COREDNS,
+        Check::RolledOut(id) => id.name == COREDNS || ADD_ONS.contains(&id.name.as_str()),
         _ => false,
     };
     cluster.pod_network().is_some() || !needs_network

@@ -7,7 +7,7 @@ use kayak_core::config::ControllerLabel;
 use kayak_core::fields::{self, Change};
 use kayak_core::names::{CORDONED, KUBE_APISERVER};
 use kayak_core::object::{APPLIED, FIELDS, MANAGED_BY, Object, ObjectId};
-use kayak_core::plan::{ApiSeen, Edit, ObjectSeen, is_control_plane};
+use kayak_core::plan::{ApiSeen, Edit, ObjectSeen, is_control_plane, is_optional};
 use kayak_core::upgrade::version;
 use kube::api::{Api, DynamicObject, ListParams};
 use serde_json::Value;
@@ -69,6 +69,9 @@ pub async fn preview_one(
     let id = desired.id();
     let Some(live) = get(client, &id).await? else { return Ok((id, ObjectSeen::Missing)) };
     let live = significant(live);
+    if is_optional(&id) && Object::stamp(&live).is_none() {
+        return Err(ApiError::Foreign(id));
+    }
     let (mut object, taints) = taints::split(desired);
     let settled = settle(&handle(client, &id), &mut object, &live).await;
     let Settled { result, mut edits } = settled.map_err(ApiError::object("preview", &id))?;
@@ -106,6 +109,10 @@ async fn stale_objects(client: &kube::Client, objects: &[Object]) -> Result<Vec<
         objects.iter().filter(managed).map(Object::id).map(|id| (id.api_version, id.kind)).collect();
     // Earlier versions of kayak stored private keys in Secrets.
     kinds.insert(("v1".to_owned(), "Secret".to_owned()));
+    // Only add-ons have these, which may be disabled now.
+    let of_add_ons =
+        [("apiregistration", "APIService"), ("networking", "IngressClass"), ("storage", "StorageClass")];
+    kinds.extend(of_add_ons.map(|(group, kind)| (format!("{group}.k8s.io/v1"), kind.to_owned())));
     // The API creates Endpoints for Services, and copies the labels.
     kinds.remove(&("v1".to_owned(), "Endpoints".to_owned()));
     let found: Vec<Vec<ObjectId>> = stream::iter(kinds)

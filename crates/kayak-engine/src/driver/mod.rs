@@ -167,6 +167,9 @@ pub struct ClusterSpec {
     pub api_address: Option<IpAddr>,
     /// Whether nodes and pods can open connections to hosts outside the cluster.
     pub egress: bool,
+    /// The interfaces from which connections may be forwarded to nodes on a bridge. The agents choose the ports.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub publish: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -198,6 +201,12 @@ pub struct NodeSpec {
     /// In bytes, for all processes of the node.
     pub memory_limit: Option<u64>,
     pub mounts: Vec<Mount>,
+    /// The directory of the machine below which the node has its [volumes](Self::volumes).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage: Option<Utf8PathBuf>,
+    /// Whether the node gets [`MACHINE_NETWORK`](kayak_core::paths::MACHINE_NETWORK).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub publishes: bool,
     /// Process 1.
     pub command: Vec<String>,
 }
@@ -225,9 +234,9 @@ impl NodeSpec {
     pub fn differs_from(&self, desired: &Self) -> Vec<String> {
         let parts = [
             (self.agent_format < UPDATABLE_AGENT, "its version of kayak"),
-            (self.network != desired.network, "its network"),
+            (self.network != desired.network || self.publishes != desired.publishes, "its network"),
             (self.memory_limit != desired.memory_limit, "its memory limit"),
-            (self.mounts != desired.mounts, "its mounts"),
+            (self.mounts != desired.mounts || self.storage != desired.storage, "its mounts"),
             (self.command != desired.command, "its first process"),
         ];
         parts.into_iter().filter(|(differs, _)| *differs).map(|(_, part)| part.to_owned()).collect()
@@ -239,6 +248,12 @@ impl NodeSpec {
             return Some(Update::All);
         }
         (self.agent_digest.as_ref() != Some(desired.agent_digest.as_ref()?)).then_some(Update::Agent)
+    }
+
+    /// Returns the directory of the machine that the node sees as [`VOLUMES_DIR`](kayak_core::paths::VOLUMES_DIR). It is
+    /// created and removed with the node.
+    pub fn volumes(&self) -> Option<Utf8PathBuf> {
+        Some(self.storage.as_ref()?.join(format!("{}_{}", self.id.cluster, self.id.name)))
     }
 
     /// The command of nodes that run kayak's agent.

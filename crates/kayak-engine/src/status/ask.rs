@@ -254,6 +254,7 @@ pub(super) mod tests {
         let answer = |status: &Status| NodeAnswer {
             state: Fact::Known(ContainerState::Running),
             look: Fact::Known(Look {
+                storage: None,
                 agent: Fact::Known(status.clone()),
                 pods: Fact::Known(Vec::new()),
                 kubelet: Fact::Known("v1.36.3".into()),

@@ -6,6 +6,7 @@
 //!                  problems, leases, pods, dns
 //! ```
 
+mod applications;
 mod ask;
 mod balancers;
 mod certificates;
@@ -22,6 +23,7 @@ mod vip;
 mod watch;
 mod workloads;
 
+pub use applications::ApplicationsReport;
 pub use balancers::{BalancerReport, ServerReport};
 pub use certificates::{CertificateReport, certificates};
 pub use checks::CheckReport;
@@ -57,6 +59,7 @@ pub struct Report {
     /// One per node.
     pub balancers: Vec<BalancerReport>,
     pub vip: Option<VipReport>,
+    pub applications: ApplicationsReport,
     /// The containers of the cluster's own components, as the container runtimes list them.
     pub components: Vec<ComponentReport>,
     /// Whether the API answers, but rejects writes. Then only what rejects them can be fixed.
@@ -74,7 +77,12 @@ impl Report {
     /// Clears the values that change constantly, so that two reports can be compared.
     #[must_use]
     pub fn settled(&self) -> Self {
-        Self { etcd: self.etcd.settled(), seconds: 0.0, ..self.clone() }
+        Self {
+            etcd: self.etcd.settled(),
+            applications: self.applications.settled(),
+            seconds: 0.0,
+            ..self.clone()
+        }
     }
 
     fn of(cluster: &Cluster, objects: &[Object], answers: &Answers, now: OffsetDateTime) -> Self {
@@ -101,6 +109,7 @@ impl Report {
             etcd: etcd::report(cluster, answers),
             balancers: cluster.nodes.iter().map(|node| balancers::report(node, answers)).collect(),
             vip: vip::report(cluster, answers),
+            applications: applications::report(cluster, answers),
             components: cluster.nodes.iter().flat_map(|node| nodes::components(node, answers)).collect(),
             nodes: {
                 nodes.extend(joined);
@@ -149,9 +158,7 @@ pub(crate) mod tests {
 
     pub(crate) fn cluster(controllers: u32, workers: u32) -> Cluster {
         let config = Config { controllers, workers, ..Config::default() };
-        let [kubernetes_version, node, kubernetes, etcd, coredns, flannel, pause] =
-            ["v1.36.3", "node", "kubernetes", "etcd", "coredns", "flannel", "pause"].map(str::to_owned);
-        let images = Images { kubernetes_version, node, kubernetes, etcd, coredns, flannel, pause };
+        let images = Images::of("v1.36.3", |name| Ok::<_, ()>(name.into())).unwrap();
         Cluster::resolve(config, "", images, &MachineFacts::default()).unwrap()
     }
 

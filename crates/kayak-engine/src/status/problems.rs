@@ -6,7 +6,7 @@ use futures::future::join_all;
 use k8s_openapi::jiff::Timestamp;
 use kayak_core::chain::chain;
 use kayak_core::fix::Fix;
-use kayak_core::object::Object;
+use kayak_core::object::{MANAGED_BY, Object};
 use kayak_core::plan::Fact;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -51,6 +51,8 @@ pub(super) struct Evidence {
     /// Whether the API lacks the roles that it creates at each start. No controller works without them.
     lacks_roles: bool,
     api_services: Vec<Value>,
+    /// As `NAMESPACE/NAME`.
+    pub(super) network_policies: Vec<String>,
 }
 
 /// Queries the API. Failed queries are left out: the report's checks say already that the API does not answer. A machine that
@@ -70,7 +72,7 @@ pub(super) async fn ask(client: &kube::Client, joined: Option<&str>, objects: &[
             Vec::new()
         }
     };
-    let (written, lacks_roles, refusal, not_created, validating, mutating, api_services) = tokio::join!(
+    let (written, lacks_roles, refusal, not_created, validating, mutating, api_services, policies) = tokio::join!(
         written,
         lacks_roles(client),
         rejected::refusal(client, objects),
@@ -78,6 +80,7 @@ pub(super) async fn ask(client: &kube::Client, joined: Option<&str>, objects: &[
         ask(VALIDATING),
         ask(MUTATING),
         ask("/apis/apiregistration.k8s.io/v1/apiservices"),
+        ask("/apis/networking.k8s.io/v1/networkpolicies"),
     );
     let mut webhooks = rejected::webhooks("validatingwebhookconfiguration", &validating);
     webhooks.extend(rejected::webhooks("mutatingwebhookconfiguration", &mutating));
@@ -98,6 +101,7 @@ pub(super) async fn ask(client: &kube::Client, joined: Option<&str>, objects: &[
         admission: Admission { webhooks, serving, refusal, not_created, limits },
         lacks_roles,
         api_services,
+        network_policies: policies.iter().map(pod_name).collect(),
     }
 }
 
@@ -168,6 +172,11 @@ fn api_services(all: &[Value]) -> impl Iterator<Item = Problem> {
             items(service, "/status/conditions").find(|condition| condition["type"] == "Available")?;
         let name = text(service, "/metadata/name");
         let what = format!("the API `{name}` does not answer: {}", text(available, "/message"));
+        // The check of metrics-server's DaemonSet reports missing pods.
+        if service["metadata"]["labels"][MANAGED_BY] == "kayak" {
+            return (available["reason"] == "ServiceNotFound")
+                .then(|| Problem::new(what).fixed_by(Fix::up()));
+        }
         (available["status"] == "False").then(|| {
             Problem::new(what)
                 .since(&available["lastTransitionTime"])

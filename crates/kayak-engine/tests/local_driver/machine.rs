@@ -43,6 +43,7 @@ impl Machine {
     pub(crate) fn cluster(&self, egress: bool) -> ClusterSpec {
         let subnet = self.subnet;
         ClusterSpec {
+            publish: Vec::new(),
             name: self.cluster.clone(),
             image: self.image.clone(),
             network: ClusterNetwork::Bridge {
@@ -59,6 +60,8 @@ impl Machine {
 
     pub(crate) fn node(&self, name: &str, last: u8) -> NodeSpec {
         NodeSpec {
+            storage: None,
+            publishes: false,
             agent_format: kayak_core::format::AGENT,
             agent_digest: None,
             id: self.id(name),

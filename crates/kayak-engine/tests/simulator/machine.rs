@@ -135,8 +135,12 @@ impl Machine {
     }
 
     fn handle(&self, assets: Assets) -> ClusterHandle {
-        let Images { node, kubernetes, etcd, coredns, flannel, pause, .. } = assets.cluster.images.clone();
-        let bundle = [node, kubernetes, etcd, coredns, flannel, pause].into();
+        let Images { node, kubernetes, etcd, coredns, flannel, pause, add_ons, .. } =
+            assets.cluster.images.clone();
+        let bundle = [node, kubernetes, etcd, coredns, flannel, pause]
+            .into_iter()
+            .chain(add_ons.into_values())
+            .collect();
         let driver = Arc::new(SimDriver { sim: Arc::clone(&self.sim), bundle });
         ClusterHandle::with_client(assets, driver, api::client(&self.sim))
     }

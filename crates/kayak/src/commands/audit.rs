@@ -11,8 +11,9 @@ use crate::context::{Context, block_on};
 use crate::error::CommandError;
 use crate::preflight::require_root;
 use crate::report::{self, Output};
+use crate::status_text;
 
-/// List the cluster's listening sockets; fail if one is reachable from other networks
+/// List the cluster's listening sockets and published ports; fail if a socket is reachable from other networks
 ///
 /// With `--cis`, run the CIS Kubernetes Benchmark instead; fail if a check fails without a documented reason.
 #[derive(clap::Args)]
@@ -29,12 +30,18 @@ pub fn run(cx: &Context, args: &AuditArgs) -> Result<ExitCode, CommandError> {
     }
     let cluster = asset_dir::read(&cx.dirs.assets(&cx.cluster_name()?))?.cluster;
     let audit = block_on(async { Ok(look(&cluster, cx.driver()?.as_ref()).await?) })?;
-    let Audit { findings, guarded } = &audit;
+    let Audit { findings, guarded, services } = &audit;
     match cx.output {
-        Output::Json => report::json(&json!({ "listeners": findings, "guarded": guarded }))?,
+        Output::Json => {
+            report::json(&json!({ "listeners": findings, "guarded": guarded, "services": services }))?;
+        }
         Output::Text => {
             let header = ["NODE", "PROTOCOL", "ADDRESS", "OWNER", "PROGRAM", "VERDICT"];
             report::table(header, findings.iter().map(row));
+            if !services.is_empty() {
+                report::data("");
+                report::all(&status_text::services(services));
+            }
         }
     }
     verdict(&audit)
@@ -52,7 +59,7 @@ fn row(finding: &Finding) -> [String; 6] {
     ]
 }
 
-fn verdict(Audit { findings, guarded }: &Audit) -> Result<ExitCode, CommandError> {
+fn verdict(Audit { findings, guarded, .. }: &Audit) -> Result<ExitCode, CommandError> {
     let outside = findings.iter().filter(|finding| finding.verdict == Verdict::Outside);
     let outside: Vec<_> =
         outside.map(|finding| format!("`{}` at {}", finding.owner(), finding.socket.address)).collect();

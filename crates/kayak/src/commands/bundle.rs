@@ -3,6 +3,8 @@ use std::time::Instant;
 
 use camino::Utf8PathBuf;
 use kayak_bundle::{Bundle, Catalog, Options, build};
+use kayak_core::config::Config;
+use kayak_core::names::ADD_ONS;
 use serde_json::json;
 
 use crate::context::Context;
@@ -20,6 +22,9 @@ pub enum BundleCommand {
         /// The minor version of Kubernetes, such as `1.35`, if not the default one
         #[arg(long, value_name = "MINOR")]
         kubernetes: Option<String>,
+        /// The add-ons to build; without a value none. `kayak up` builds those that a cluster needs
+        #[arg(long, value_name = "NAME", num_args = 0.., value_delimiter = ',', value_parser = ADD_ONS, default_values = Config::default().add_ons())]
+        add_ons: Vec<String>,
     },
     /// List the images
     Ls {
@@ -44,9 +49,9 @@ pub enum BundleCommand {
 pub fn run(cx: &Context, command: BundleCommand) -> Result<ExitCode, CommandError> {
     let directory = Options::in_cache(&cx.dirs.cache).bundle;
     match command {
-        BundleCommand::Build { jobs, kubernetes } => {
+        BundleCommand::Build { jobs, kubernetes, add_ons } => {
             let (start, progress) = (Instant::now(), Progress::new(cx.output));
-            let options = Options { jobs, kubernetes, ..Options::in_cache(&cx.dirs.cache) };
+            let options = Options { jobs, kubernetes, add_ons, ..Options::in_cache(&cx.dirs.cache) };
             let bundle = build(&options, |event| progress.build_event(&event))?;
             progress.finish();
             let (images, seconds) = (bundle.images().len(), start.elapsed().as_secs_f64());

@@ -33,6 +33,7 @@ pub struct DownArgs {
 pub fn run(cx: &Context, args: &DownArgs) -> Result<ExitCode, CommandError> {
     require_root()?;
     let name = cx.cluster_name_or("kayak")?;
+    crate::volumes::print_deleted(cx, &name, |_| true);
     confirm(args.yes, &format!("Remove cluster `{name}` with all its data, keys included?"))?;
     let _lock = cx.lock(&name)?;
     let joined = block_on(joined(cx, &name))?;

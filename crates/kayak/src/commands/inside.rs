@@ -97,6 +97,9 @@ pub struct InstanceArgs {
     /// The client certificate's key
     #[arg(long, value_name = "FILE", requires = "wait_cert")]
     wait_key: Option<PathBuf>,
+    /// Give a flag of the component a file with this content
+    #[arg(long, value_name = "FLAG=CONTENT")]
+    file: Option<String>,
     /// The component and its flags
     #[arg(last = true, required = true)]
     command: Vec<String>,
@@ -236,7 +239,7 @@ impl From<InstanceArgs> for instance::Options {
     fn from(args: InstanceArgs) -> Self {
         let identity = args.wait_cert.zip(args.wait_key).map(|(cert, key)| member::Identity { cert, key });
         let wait = args.wait.zip(args.wait_ca).map(|(url, ca)| instance::Dependency { url, ca, identity });
-        Self { wait, command: args.command }
+        Self { wait, file: args.file, command: args.command }
     }
 }
 

@@ -70,7 +70,7 @@ pub struct JoinArgs {
     #[arg(long = "taint", value_name = "KEY[=VALUE]:EFFECT", value_parser = taint)]
     taints: Vec<Taint>,
 
-    /// Settings of this machine's node, as in a `cluster.yaml`: `registries`, `network.proxy`, `pki.trustMachine`, and
+    /// Settings of this machine's node, as in a `cluster.yaml`: `registries`, `network.proxy`, `pki.trustMachine`, `storage.path`, and
     /// mounts, devices and memory of `controller-0` below `nodes`
     #[arg(long, value_name = "FILE")]
     config: Option<Utf8PathBuf>,
@@ -161,7 +161,7 @@ pub fn run(cx: &Context, args: &JoinArgs) -> Result<ExitCode, CommandError> {
         .hint("join with `--controller` instead, then set the label in the cluster: `kubectl label node`; nothing was changed"));
     }
     let progress = Progress::new(cx.output);
-    cx.bundle(&progress, minor)?;
+    cx.bundle_for(&progress, &join_client.invitation.config)?;
     progress.finish();
     let images = cx.images_by_digest(images, None);
     if let Some(kept) = kept {

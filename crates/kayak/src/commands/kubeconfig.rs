@@ -165,11 +165,7 @@ fn remove(cx: &Context) -> Result<ExitCode, CommandError> {
 /// Returns the invoking user, and the file that their kubectl would change.
 fn users_kubeconfig() -> Result<(InvokingUser, Utf8PathBuf), CommandError> {
     let invoking_user = InvokingUser::of_process()?;
-    let listed = std::env::var("KUBECONFIG").unwrap_or_default();
-    let path = match listed.split(':').find(|path| !path.is_empty()) {
-        Some(first) => first.into(),
-        None => invoking_user.home()?.join(".kube/config"),
-    };
+    let path = invoking_user.kubeconfig()?;
     Ok((invoking_user, path))
 }
 

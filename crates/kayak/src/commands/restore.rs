@@ -11,7 +11,7 @@ use kayak_engine::cluster::ClusterHandle;
 use kayak_engine::reconcile::decide;
 use kayak_engine::recover::remote_controllers;
 use kayak_engine::sandbox::SNAPSHOT;
-use kayak_engine::{asset_dir, keystore, remote};
+use kayak_engine::{asset_dir, keystore, remote, volumes};
 use serde_json::json;
 use time::OffsetDateTime;
 
@@ -67,7 +67,7 @@ pub fn run(cx: &Context, args: &RestoreArgs) -> Result<ExitCode, CommandError> {
         let configuration = configuration(cx, &args.config, &backup.manifest.origin).await?;
         backup.manifest.origin.check(&configuration.resolve(cx).await?)?;
         let progress = Progress::new(cx.output);
-        let bundle = cx.bundle(&progress, configuration.config.kubernetes.as_deref())?;
+        let bundle = cx.bundle_for(&progress, &configuration.config)?;
         let objects = progress.step("list its objects", backup.index(&bundle)).await?;
         progress.finish();
         Ok((backup, configuration, objects))
@@ -106,7 +106,14 @@ pub fn run(cx: &Context, args: &RestoreArgs) -> Result<ExitCode, CommandError> {
 
         Ok((rendering, named))
     })?;
-    session.bring_up(rendering, &named, None)
+    let cluster = rendering.assets.cluster.clone();
+    let code = session.bring_up(rendering, &named, None)?;
+    for from in backup.volumes.keys().filter(|from| successor(&cluster, from) != *from) {
+        block_on(async {
+            Ok(volumes::move_to(cx.open(name).await?.client(), from, successor(&cluster, from)).await?)
+        })?;
+    }
+    Ok(code)
 }
 
 /// Returns the given configuration, else that of the existing cluster, else the backup's.
@@ -157,18 +164,22 @@ async fn render(
     Ok(rendering)
 }
 
+/// Returns the node that gets the volumes of a node in the backup: the same one, or else the last, which runs pods of users.
+fn successor<'a>(cluster: &'a Cluster, node: &'a str) -> &'a str {
+    cluster.nodes.iter().find(|it| it.name == node).or(cluster.nodes.last()).map_or(node, |it| &it.name)
+}
+
 fn named(cluster: &Cluster, backup: &Opened) -> Named {
     let exists = |name: &String| cluster.nodes.iter().any(|node| node.name == *name);
     let mut volumes = Vec::new();
     for (from, archive) in &backup.volumes {
-        // The last node runs the pods of users.
-        let to = cluster.nodes.last().filter(|_| !exists(from)).map_or(from, |last| &last.name);
+        let to = successor(cluster, from);
         if to != from {
             report::note(&format!(
-                "the volumes of `{from}` go to `{to}`; PersistentVolumes that name `{from}` must be created again, and of two directories with one name, one goes to `.kayak-before-*`"
+                "the volumes of `{from}` go to `{to}`; of two directories with one name, one goes to `.kayak-before-*`"
             ));
         }
-        volumes.push((to.clone(), archive.clone()));
+        volumes.push((to.to_owned(), archive.clone()));
     }
     let recover = Recover {
         stays: false,

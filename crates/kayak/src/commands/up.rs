@@ -40,6 +40,12 @@ pub fn run(cx: &Context, args: &UpArgs) -> Result<ExitCode, CommandError> {
         None => (block_on(args.config.load(cx))?, args.named.named()),
     };
     let list = named.remove.iter().cloned().collect::<Vec<_>>().join(", ");
+    if !list.is_empty() {
+        let is_removed = |node: &String| {
+            named.remove.iter().any(|name| name.eq_ignore_ascii_case(&format!("node/{node}")))
+        };
+        crate::volumes::print_deleted(cx, &configuration.config.name, is_removed);
+    }
     confirm(args.yes || list.is_empty(), &format!("Delete {list}?"))?;
     apply(cx, &configuration, named, recorded.as_ref().map(|plan| &plan.decision), &args.run)
 }

@@ -102,7 +102,7 @@ fn upgrade(cx: &Context, args: &UpgradeArgs) -> Result<ExitCode, CommandError> {
     };
     // It may take long, so the cluster should not be half upgraded meanwhile.
     let progress = Progress::new(cx.output);
-    cx.bundle(&progress, configuration.config.kubernetes.as_deref())?;
+    cx.bundle_for(&progress, &configuration.config)?;
     progress.finish();
     let cluster = block_on(configuration.resolve(cx))?;
     let session = Session::begin(cx, &cluster, &args.run)?;

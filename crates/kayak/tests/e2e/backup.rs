@@ -11,6 +11,7 @@ use crate::cluster::{Cluster, FIRST, Running, empty_directory, eventually, expec
 use crate::measure::{record, timed};
 use crate::status::wait_until_healthy;
 use crate::web;
+use crate::workloads::NOTES;
 use crate::writer::{Writer, Written, without_failed_requests};
 
 /// "swordfish" in a Secret.
@@ -157,6 +158,8 @@ pub fn three_controllers_are_restored_in_place_and_on_one_new_node() {
     cluster.up();
     cluster.load_web_image();
     web::deploy(&cluster);
+    cluster.apply(NOTES);
+    cluster.kubectl(&["rollout", "status", "statefulset/notes", "--timeout=90s"]);
     let saved = Saved::then_damaged(&cluster, &vault, "worker-0");
     without_failed_requests(&cluster, "maintenance", || {
         for node in ["controller-2", "controller-1"] {
@@ -188,6 +191,8 @@ pub fn three_controllers_are_restored_in_place_and_on_one_new_node() {
     cluster.load_web_image();
     eventually("the web server", || web::answers_by_name(&cluster));
 
+    cluster
+        .wait_for(&["exec", "notes-0", "--", "cat", "/data/index.html"], |page| page == "started\nstarted\n");
     cluster.kubectl(&["create", "configmap", "later"]);
     let printed = saved.restore(&cluster, FIRST, &[]);
     let undo = printed.split('`').find_map(|part| part.strip_prefix("kayak recover --etcd-data ")).unwrap();

@@ -181,9 +181,13 @@ impl Cluster {
     }
 
     pub fn apply(&self, manifest: &str) {
+        succeed(&mut self.apply_command(manifest));
+    }
+
+    pub fn apply_command(&self, manifest: &str) -> Command {
         let path = scratch().join(format!("{}-manifest.yaml", self.name));
         std::fs::write(&path, manifest).unwrap();
-        self.kubectl(&["apply", "-f", path.to_str().unwrap()]);
+        self.kubectl_command(&["apply", "-f", path.to_str().unwrap()])
     }
 
     /// Waits for a kubectl command to succeed with an output that is `accepted`.
@@ -329,6 +333,14 @@ pub fn eventually<T>(what: &str, check: impl Fn() -> Result<T, String>) -> T {
         // Checks use the CPU that the cluster needs, so a long wait has fewer of them.
         thread::sleep((start.elapsed() / 10).clamp(Duration::from_millis(200), Duration::from_millis(500)));
     }
+}
+
+/// Repeats a command until it prints `word`, and returns all that it printed.
+pub fn until_printed(word: &str, command: impl Fn() -> Command) -> String {
+    eventually(word, || {
+        let text = show(&command().output().unwrap());
+        if text.contains(word) { Ok(text) } else { Err(text) }
+    })
 }
 
 /// A process that is killed when the value is dropped.

@@ -33,9 +33,11 @@ pub fn control_plane_consists_of_ordinary_objects(cluster: &Cluster) {
             "daemonset.apps/flannel",
             "daemonset.apps/kube-apiserver",
             "daemonset.apps/kube-proxy",
+            "daemonset.apps/metrics-server",
             "deployment.apps/coredns",
             "deployment.apps/kube-controller-manager",
             "deployment.apps/kube-scheduler",
+            "deployment.apps/local-path-provisioner",
         ]
     );
     let owner = ["get", "pod", "etcd-controller-0", "-o", "jsonpath={.metadata.ownerReferences[0].kind}"];

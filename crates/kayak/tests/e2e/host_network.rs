@@ -38,7 +38,7 @@ apiVersion: v1
 kind: Service
 metadata: { name: web }
 spec:
-  type: NodePort
+  type: LoadBalancer
   clusterIP: fd00:9:3::80
   ipFamilyPolicy: RequireDualStack
   clusterIPs: ['fd00:9:3::80', 10.109.0.80]
@@ -73,6 +73,9 @@ pub fn only_the_configured_interface_reaches_the_cluster() {
     home.cluster.kayak(&["preflight"]);
     home.cluster.load_web_image();
     home.cluster.apply(WEB);
+    home.cluster.kubectl(&["create", "service", "loadbalancer", "greedy", &format!("--tcp={EXISTING}")]);
+    home.cluster
+        .wait_for(&["events", "--for=service/greedy"], |events| events.contains("uses port 2222/tcp"));
     home.assert_reachable_through_the_tunnel();
     home.assert_unreachable_for_others(&(1..=u16::MAX).collect::<Vec<_>>());
     home.assert_audit_reports_wildcard_listeners();
@@ -91,7 +94,7 @@ pub fn only_the_configured_interface_reaches_the_cluster() {
     assert!(resume.0.wait().unwrap().success());
     home.assert_reachable_through_the_tunnel();
     // The rules are the same again, and a scan of all ports takes long.
-    home.assert_unreachable_for_others(&[EXISTING, HOST_PORT, web::NODE_PORT, 2379, 2380, 6443, 10250]);
+    home.assert_unreachable_for_others(&[EXISTING, HOST_PORT, 80, web::NODE_PORT, 2379, 2380, 6443, 10250]);
 
     home.cluster.kayak(&["down", "--yes"]);
     assert_eq!(home.network_state(), before);
@@ -185,7 +188,9 @@ impl Home {
         });
         self.cluster.kubectl(&["wait", "--for=condition=Ready", "pod/web", "--timeout=90s"]);
         let at = |address: &str, port| SocketAddr::new(address.parse::<IpAddr>().unwrap(), port);
-        for (node, port) in NODE.into_iter().flat_map(|node| [(node, web::NODE_PORT), (node, HOST_PORT)]) {
+        for (node, port) in
+            NODE.into_iter().flat_map(|node| [(node, web::NODE_PORT), (node, HOST_PORT), (node, 80)])
+        {
             let page = eventually("a page through the tunnel", || {
                 self.desktop.run(|| web::fetch(&at(node, port).to_string()))
             });

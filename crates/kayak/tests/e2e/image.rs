@@ -49,11 +49,14 @@ fn layer() -> Vec<u8> {
 
 /// The image's configuration and its layer.
 pub fn blobs() -> [Vec<u8>; 2] {
-    let layer = layer();
+    blobs_of(layer())
+}
+
+fn blobs_of(layer: Vec<u8>) -> [Vec<u8>; 2] {
     let config = json!({
         "architecture": if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" },
         "os": "linux",
-        "config": { "Env": ["PATH=/bin"], "Cmd": ["/bin/sh", "-c", SERVE] },
+        "config": { "Env": ["PATH=/bin:/usr/bin:/usr/sbin"], "Cmd": ["/bin/sh", "-c", SERVE] },
         "rootfs": { "type": "layers", "diff_ids": [format!("sha256:{}", hex(&layer))] },
     });
     [config.to_string().into_bytes(), layer]
@@ -79,7 +82,12 @@ pub fn manifest([config, layer]: &[Vec<u8>; 2]) -> Value {
 
 /// Writes an archive as `docker save` does and returns its path.
 pub fn docker_archive(reference: &str) -> PathBuf {
-    let [config, layer] = blobs();
+    docker_archive_of(reference, layer())
+}
+
+/// The same with other files.
+pub fn docker_archive_of(reference: &str, layer: Vec<u8>) -> PathBuf {
+    let [config, layer] = blobs_of(layer);
     let name = format!("{}.json", hex(&config));
     let manifest = json!([{ "Config": name, "RepoTags": [reference], "Layers": ["layer.tar"] }]);
     let mut tar = Builder::new(Vec::new());

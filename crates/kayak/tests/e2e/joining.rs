@@ -16,7 +16,8 @@ use crate::cluster::{
     Cluster, FIRST, Running, empty_directory, eventually, expect, guest_state, show, succeed,
 };
 use crate::netns::Netns;
-use crate::upgrade::{assert_agent_is, rebuilt_kayak};
+use crate::processes::KUBELET;
+use crate::upgrade::{assert_agent_is, give_older_kubelet, rebuilt_kayak};
 use crate::{scan, web};
 
 /// The addresses of the first and of the second machine.
@@ -121,7 +122,10 @@ impl Machines {
         self.wait_until_ready("True");
         let digest = "jsonpath={.metadata.annotations.kayak/agent}";
         self.cluster.wait_for(&["get", "node", GUEST, "-o", digest], |digest| !digest.is_empty());
+        let kubelet = self.guest.process(GUEST, KUBELET);
+        give_older_kubelet(&self.guest, GUEST);
         self.cluster.up();
+        assert_ne!(self.guest.process(GUEST, KUBELET), kubelet);
         assert_agent_is(&self.guest, GUEST, env!("CARGO_BIN_EXE_kayak"));
         other
     }

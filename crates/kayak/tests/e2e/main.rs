@@ -6,6 +6,7 @@
 
 mod access;
 mod adopt;
+mod applications;
 mod backup;
 mod boot;
 mod bundle;
@@ -45,6 +46,7 @@ mod settings;
 mod six_nodes;
 mod stage;
 mod status;
+mod terraform;
 mod upgrade;
 mod virtual_address;
 mod vpn;
@@ -90,6 +92,7 @@ const ONE_NODE: Scenarios<stage::OnCluster> = scenarios![
     workloads::images_in_oci_layout_are_loaded,
     workloads::web_server_is_reachable_by_name_and_node_port,
     workloads::volumes_mount_propagation_and_jobs_work,
+    workloads::claims_load_balancers_and_metrics_work_by_default,
     cis_benchmark::cis_benchmark_reports_no_unexplained_failure,
     cis_benchmark::audit_log_records_watches_of_secrets,
     node::every_listener_has_an_owner_and_a_narrow_address,
@@ -114,7 +117,6 @@ const ONE_NODE: Scenarios<stage::OnCluster> = scenarios![
     node::killed_api_server_and_etcd_restart,
     repairs::status_names_the_command_that_repairs_each_workload,
     repairs::deleted_node_is_registered_again,
-    checkpoints::marked_pods_run_without_an_api_and_cluster_recovers,
     power_loss::bad_rollout_keeps_old_api_server_serving_and_survives_power_loss,
     certificates::cluster_resumes_after_its_certificates_expired,
 ];
@@ -127,18 +129,14 @@ const OWN_CLUSTER: Scenarios<fn()> = scenarios![
     boot::enabled_cluster_starts_at_boot,
     host_network::only_the_configured_interface_reaches_the_cluster,
     settings::settings_take_effect,
-    edited_assets::start_applies_edited_assets_and_explains_a_failing_check,
-    ip_families::ipv6_only_cluster_works,
     interrupted_runs::second_run_is_refused_while_the_first_one_works,
 ];
 
 /// Scenarios on the shared cluster of three controllers and three workers.
 const SIX_NODES: Scenarios<stage::OnCluster> = scenarios![
     six_nodes::nodes::up_ends_when_all_configured_nodes_work,
-    six_nodes::pods::pods_stay_connected_when_flannel_and_kubelet_restart,
     six_nodes::api_rollout::clients_lose_no_request_while_api_servers_roll_out,
     six_nodes::nodes::worker_is_added_drained_and_removed_when_dead,
-    six_nodes::nodes::reboot_series_continues_after_interruption,
     six_nodes::faults::partitioned_leader_accepts_no_writes,
     six_nodes::faults::clients_continue_when_a_controller_loses_its_disk,
     six_nodes::power_loss::all_nodes_recover_from_power_loss,
@@ -159,6 +157,10 @@ const ALONE_SOAK: Scenarios<fn()> = scenarios![
 ];
 
 const ONE_NODE_SOAK: Scenarios<stage::OnCluster> = scenarios![
+    // `kayak-core/tests/checkpoints/user_pods.rs`, and unit tests in `kayak-agent/src/checkpoint/user_pods`.
+    checkpoints::marked_pods_run_without_an_api_and_cluster_recovers,
+    // `control_plane::clients_lose_no_request_while_etcd_gets_a_new_flag` restarts the member in the same way.
+    upgrade::etcd_gets_a_new_image_without_a_lost_request,
     // `status::hung_api_is_reported_and_node_commands_work_without_it`, and unit tests in `kayak-engine/src/status`.
     status::status_answers_although_a_node_hangs,
     // Unit tests in `kayak-engine/src/webhooks.rs`.
@@ -172,6 +174,10 @@ const ONE_NODE_SOAK: Scenarios<stage::OnCluster> = scenarios![
 ];
 
 const OWN_CLUSTER_SOAK: Scenarios<fn()> = scenarios![
+    // `edits::` changes objects and files of the shared cluster.
+    edited_assets::start_applies_edited_assets_and_explains_a_failing_check,
+    // `host_network` has IPv6 as its primary family.
+    ip_families::ipv6_only_cluster_works,
     // `tests/simulator` interrupts every step.
     interrupted_runs::up_completes_after_being_killed_at_every_step,
     // `recovery::recover_restores_…` goes through a temporary control plane as well.
@@ -183,11 +189,21 @@ const OWN_CLUSTER_SOAK: Scenarios<fn()> = scenarios![
     // `joining` and `host_network` have both families, the latter with IPv6 first.
     ip_families::dual_stack_cluster_works_with_host_gw,
     ip_families::ipv6_can_be_the_primary_family,
+    // `six_nodes::faults::partitioned_leader_…` moves an IPv4 address on a bridge.
+    applications::addresses_of_services_are_announced_on_the_lan,
+    // `pivot::second_up_changes_nothing` reads a configuration from standard input.
+    terraform::module_creates_changes_and_removes_a_cluster,
     // Unit tests in `kayak-core/src/registry.rs` check the files of kubelet and containerd.
     registries::images_are_pulled_from_private_registry,
 ];
 
 const SIX_NODES_SOAK: Scenarios<stage::OnCluster> = scenarios![
+    // `node::killed_units_restart_without_their_containers` on one node.
+    six_nodes::pods::pods_stay_connected_when_flannel_and_kubelet_restart,
+    // `six_nodes::power_loss::all_nodes_…` restarts the same nodes, all at once.
+    six_nodes::nodes::reboot_series_continues_after_interruption,
+    // `control_plane::clients_lose_no_request_while_etcd_gets_a_new_flag` restarts the member in the same way.
+    upgrade::etcd_gets_a_new_image_without_a_lost_request,
     // `load_balancer/tests` of kayak-agent have instances that fall silent.
     six_nodes::faults::clients_leave_a_hung_api_server_within_seconds,
     // Kubernetes' own behaviour, with kayak's intervals.
@@ -208,6 +224,19 @@ const SIX_NODES_SOAK: Scenarios<stage::OnCluster> = scenarios![
     six_nodes::settings::all_nodes_get_new_addresses,
 ];
 
+/// They need Chromium, Prometheus, Helm and more. `workloads::claims_load_balancers_…` tests what is enabled by default.
+const APPLICATIONS_SOAK: Scenarios<stage::OnCluster> = scenarios![
+    applications::ingress_is_published_on_the_lan_only,
+    applications::chart_with_webhook_and_ingress_controller_is_installed,
+    applications::monitoring::prometheus_scrapes_all_components,
+    applications::monitoring::collector_sends_the_logs_of_all_nodes,
+    applications::dashboard::dashboard_shows_what_the_viewer_may_see,
+    applications::autoscaler_follows_the_load,
+    applications::users_log_in_with_single_sign_on,
+    applications::database_survives_power_loss_and_a_move_to_another_disk,
+    applications::disabled_parts_are_removed,
+];
+
 const BACKUP_SOAK: Scenarios<fn()> = scenarios![
     // `backup::cluster_returns_to_its_backup` has one node, and `etcd::real` of kayak-agent three members.
     backup::three_controllers_are_restored_in_place_and_on_one_new_node,
@@ -223,12 +252,13 @@ const UPGRADES_SOAK: Scenarios<fn()> = scenarios![
 ];
 
 /// Ordered by cost, so that most errors are found early.
-fn stages() -> [Stage; 7] {
+fn stages() -> [Stage; 8] {
     [
         Stage::separate("alone", 1, ALONE, ALONE_SOAK),
         Stage::shared("one-node", pivot::bring_up, ONE_NODE, ONE_NODE_SOAK),
         Stage::separate("own-cluster", 2, OWN_CLUSTER, OWN_CLUSTER_SOAK),
         Stage::shared("six-nodes", six_nodes::bring_up, SIX_NODES, SIX_NODES_SOAK),
+        Stage::shared("applications", applications::bring_up, &[], APPLICATIONS_SOAK),
         Stage::separate("backup", 1, &[], BACKUP_SOAK),
         Stage::separate("upgrades", 1, &[], UPGRADES_SOAK),
         Stage::separate("conformance", 1, &[], scenarios![conformance::upstream_conformance_tests_pass]),

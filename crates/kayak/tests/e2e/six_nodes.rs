@@ -19,7 +19,8 @@ pub const WORKERS: [&str; 3] = ["worker-0", "worker-1", "worker-2"];
 /// The node agent's load balancer for the API.
 const LOAD_BALANCER: &str = "127.0.0.1:7443";
 const VIP: &str = "10.253.50.250";
-const SETTINGS: &str = "controllers: 3\nworkers: 3\nnodes:\n  - { name: worker-2, memory: 2Gi }\n\
+const SETTINGS: &str = "  loadBalancer: { addresses: [10.253.50.240] }\n\
+controllers: 3\nworkers: 3\nnodes:\n  - { name: worker-2, memory: 2Gi }\n\
                         api: { vip: 10.253.50.250 }\n";
 
 /// How long clients of a load balancer may get no response when a controller is lost.

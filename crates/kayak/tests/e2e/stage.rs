@@ -74,7 +74,7 @@ impl Stage {
         };
         let mut trials: Vec<_> = trials(always, false).chain(trials(only_soak, true)).collect();
         // Clusters of the stages before must have left nothing either.
-        trials.push(trial(kind, "down_leaves_nothing_behind", false, move || {
+        trials.push(trial(kind, "down_leaves_nothing_behind", always.is_empty(), move || {
             shared.remove();
             inventory::assert_unchanged();
         }));

@@ -14,23 +14,40 @@ use crate::status::wait_until_healthy;
 use crate::web;
 use crate::writer::without_failed_requests;
 
-/// Where kayak's program has the version of its smallest image.
-const PAUSE: &str = "nowhere else.\nversion: v1.0.";
-
-/// Copies kayak with a newer version of one image, which takes no compiler and no linker.
-fn newer_kayak() -> String {
+/// Copies kayak with another description of a component, which takes no compiler and no linker. `byte` follows `before`.
+fn patched_kayak(before: &str, byte: u8) -> String {
     let mut program = std::fs::read(env!("CARGO_BIN_EXE_kayak")).unwrap();
-    let places: Vec<_> = program
-        .windows(PAUSE.len())
-        .enumerate()
-        .filter(|(_, it)| *it == PAUSE.as_bytes())
-        .map(|(at, _)| at)
-        .collect();
-    assert!(!places.is_empty(), "kayak does not contain `{PAUSE}`");
+    let places: Vec<_> =
+        (0..program.len()).filter(|at| program[*at..].starts_with(before.as_bytes())).collect();
+    assert!(!places.is_empty(), "kayak does not contain `{before}`");
     for at in places {
-        program[at + PAUSE.len()] = b'1';
+        program[at + before.len()] = byte;
     }
     write_program("newer-kayak", &program)
+}
+
+/// The image differs in its entry point, which pods do not use.
+pub fn etcd_gets_a_new_image_without_a_lost_request(cluster: &Cluster) {
+    let images = || {
+        cluster.kube_system(&[
+            "get",
+            "pods",
+            "-l",
+            "app.kubernetes.io/name=etcd",
+            "-o",
+            "jsonpath={..imageID}",
+        ])
+    };
+    let newer = patched_kayak("entrypoint: [/usr/local/bin/etc", b'D');
+    for (change, kayak) in [("new-etcd", newer.as_str()), ("former-etcd", env!("CARGO_BIN_EXE_kayak"))] {
+        let before = images();
+        succeed(&mut cluster.command_of(kayak, &["bundle", "build"]));
+        without_failed_requests(cluster, change, || drop(cluster.up()));
+        eventually("another image", || {
+            let now = images();
+            if now.split(' ').any(|image| before.contains(image)) { Err(now) } else { Ok(()) }
+        });
+    }
 }
 
 /// Copies kayak with another digest, as another build of the same sources has.
@@ -46,7 +63,8 @@ fn write_program(name: &str, program: &[u8]) -> String {
 }
 
 pub fn interrupted_upgrade_continues_and_is_undone_without_a_lost_request(cluster: &Cluster) {
-    let newer = newer_kayak();
+    // The version of the smallest image.
+    let newer = patched_kayak("nowhere else.\nversion: v1.0.", b'1');
     let upgrade = |arguments: &[&str]| cluster.command_of(&newer, &[&["upgrade"], arguments].concat());
     let sandbox =
         || cluster.script(FIRST, "grep -o 'pause:v1.0.[01]' /etc/kubernetes/containerd/config.toml | uniq");
@@ -56,7 +74,10 @@ pub fn interrupted_upgrade_continues_and_is_undone_without_a_lost_request(cluste
     let request = "GET /api/v1/namespaces?watch=1&fieldSelector=metadata.name%3Dupgraded";
     let mut watch = Client::new(cluster).send(&cluster.api(), request, "", Duration::from_secs(10)).unwrap();
     let kubelet = cluster.process(FIRST, "/usr/local/bin/kubelet");
-    give_older_kubelet(cluster);
+    give_older_kubelet(cluster, FIRST);
+    let record = cluster.directory().join("nodes").join(FIRST).join("local.json");
+    std::fs::write(&record, std::fs::read_to_string(&record).unwrap().replace("/node:v1.", "/node:v0."))
+        .unwrap();
 
     expect(
         0,
@@ -83,15 +104,12 @@ pub fn interrupted_upgrade_continues_and_is_undone_without_a_lost_request(cluste
     assert_eq!(cluster.containers_started(), pods, "restarted pods");
 }
 
-/// Makes the node look as if it had started from an older image.
-fn give_older_kubelet(cluster: &Cluster) {
+/// Makes the kubelet's program differ from that of the bundle.
+pub fn give_older_kubelet(cluster: &Cluster, node: &str) {
     cluster.script(
-        FIRST,
+        node,
         "cd /usr/local/bin && cp kubelet old && echo >> old && touch -r kubelet old && mv old kubelet",
     );
-    let record = cluster.directory().join("nodes").join(FIRST).join("local.json");
-    let text = std::fs::read_to_string(&record).unwrap();
-    std::fs::write(record, text.replace("/node:v1.", "/node:v0.")).unwrap();
 }
 
 pub fn assert_agent_is(cluster: &Cluster, node: &str, program: &str) {

@@ -2,6 +2,7 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::time::Duration;
 
 use crate::cluster::{Cluster, show};
 
@@ -81,7 +82,13 @@ pub fn wait_until_ready(cluster: &Cluster) {
 
 /// Asks a web server from this thread.
 pub fn fetch(address: &str) -> Result<String, String> {
-    let mut stream = TcpStream::connect(address).map_err(|e| e.to_string())?;
+    fetch_within(address, Duration::from_secs(10))
+}
+
+pub fn fetch_within(address: &str, timeout: Duration) -> Result<String, String> {
+    let mut stream =
+        TcpStream::connect_timeout(&address.parse().unwrap(), timeout).map_err(|e| e.to_string())?;
+    stream.set_read_timeout(Some(timeout)).unwrap();
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n").map_err(|e| e.to_string())?;
     let mut page = String::new();
     stream.read_to_string(&mut page).map_err(|e| e.to_string())?;

@@ -7,6 +7,10 @@ use super::command::CommandError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum LocalError {
+    #[error(
+        "the volumes in `{0}` are missing: mount their disk, or create the directory to start without them"
+    )]
+    NoVolumes(Utf8PathBuf),
     #[error("invalid name `{0}`: it needs 1 to 63 of a-z, 0-9 and -, and must not start or end with -")]
     Name(String),
     #[error(transparent)]

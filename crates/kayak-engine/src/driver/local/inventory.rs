@@ -108,7 +108,7 @@ impl Marks {
             Kind::Link => self.links.iter().any(|link| link == name),
             Kind::Address => self.addresses.iter().any(|label| name.ends_with(label)),
             Kind::Namespace => false,
-            Kind::Table => name == self.table,
+            Kind::Table => name.trim_end_matches("_publish") == self.table,
             Kind::Group => name.ends_with(&self.group) || name.contains(&format!("{}/", self.group)),
             Kind::Route => name.ends_with(&self.metric),
             Kind::Setting => {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use camino::Utf8PathBuf;
 use fs_err::OpenOptions;
+use kayak_core::paths::{MACHINE_NETWORK, VOLUMES_DIR};
 use kayak_core::plan::ContainerState;
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
@@ -57,7 +58,9 @@ impl Local {
         Settings::kubelet(&self.paths.run).apply(&cluster.spec.name)?;
         Settings::inotify(&self.paths.run).apply(&cluster.spec.name)?;
         // On the host network, this machine routes packets to pods.
-        let forwards = cluster.spec.egress || matches!(cluster.spec.network, ClusterNetwork::Host(_));
+        let forwards = cluster.spec.egress
+            || !cluster.spec.publish.is_empty()
+            || matches!(cluster.spec.network, ClusterNetwork::Host(_));
         let has = |family: fn(&IpAddr) -> bool| {
             forwards && cluster.spec.pod_ranges.iter().any(|range| family(&range.addr()))
         };
@@ -130,6 +133,13 @@ impl Local {
         paths::check_node(&spec.id)?;
         let _shared = self.shared.lock().await;
         let before: Option<NodeRecord> = image::recorded(&self.paths.node_record(&spec.id))?;
+        if let Some(volumes) = spec.volumes().filter(|volumes| !volumes.exists()) {
+            // New volumes would be hidden when the disk is mounted later.
+            if before.as_ref().is_some_and(|before| before.spec.storage == spec.storage) {
+                return Err(LocalError::NoVolumes(volumes));
+            }
+            disk::create_directory(&volumes, 0o700)?;
+        }
         let before = before.filter(|before| before.spec.image == spec.image).map(|before| before.root);
         let root = self.provide(&spec.id.cluster, &spec.image, before).await?;
         for directory in PERSISTENT {
@@ -199,6 +209,10 @@ impl Local {
         });
         let extra = spec.mounts.iter();
         let extra = extra.map(|mount| (mount.host.to_string(), mount.node.to_string(), mount.writable));
+        let volumes = spec.volumes().map(|path| (path.into_string(), VOLUMES_DIR.to_owned(), true));
+        let network = spec
+            .publishes
+            .then(|| (format!("/proc/{}/ns/net", std::process::id()), MACHINE_NETWORK.to_owned(), true));
         let container = oci::Container {
             root: &overlay.root(),
             host_name: &spec.id.name,
@@ -206,7 +220,7 @@ impl Local {
             cgroup: &paths::cgroup(&spec.id),
             own_network: matches!(spec.network, NodeNetwork::Bridge { .. }),
             memory_limit: spec.memory_limit,
-            binds: persistent.into_iter().chain(extra).collect(),
+            binds: persistent.into_iter().chain(volumes).chain(network).chain(extra).collect(),
         };
         Ok(oci::config(&container, &oci::Host::look()?))
     }
@@ -248,9 +262,14 @@ impl Local {
 
     pub(super) async fn remove_node(&self, node: &NodeId) -> Result<(), LocalError> {
         self.stop_node(node).await?;
-        let directory = self.paths.node(node);
-        disk::unmount_below(&directory)?;
-        disk::remove(&directory)
+        let record: Option<NodeRecord> = image::readable(&self.paths.node_record(node))?;
+        for directory in
+            record.and_then(|record| record.spec.volumes()).into_iter().chain([self.paths.node(node)])
+        {
+            disk::unmount_below(&directory)?;
+            disk::remove(&directory)?;
+        }
+        Ok(())
     }
 
     /// Removes a node together with its cluster. Processes get no time to stop if nothing that they write remains: neither

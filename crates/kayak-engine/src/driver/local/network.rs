@@ -15,6 +15,7 @@ use std::net::IpAddr;
 
 use camino::Utf8PathBuf;
 use ipnet::IpNet;
+use kayak_core::services::publish_table;
 
 use super::command::{self, CommandError};
 use super::disk;
@@ -51,6 +52,12 @@ impl Tools {
 
     /// Creates the missing parts of the cluster's network.
     pub(crate) async fn connect_cluster(&self, cluster: &ClusterSpec) -> Result<(), LocalError> {
+        let published = publish_table(&cluster.name);
+        if cluster.publish.is_empty()
+            && tables().map_err(LocalError::Tables)?.contains(&format!("inet {published}"))
+        {
+            self.nft(&delete_table("inet", &published)).await?;
+        }
         // The rules come first, so that no packet can pass without them.
         match &cluster.network {
             ClusterNetwork::Bridge { range, gateway, second } => {
@@ -80,7 +87,9 @@ impl Tools {
                 command::run(&mut command, "").await?;
             }
         }
-        Ok(self.nft(&delete_table("inet", &table(cluster))).await?)
+        Ok(self
+            .nft(&[publish_table(cluster), table(cluster)].map(|it| delete_table("inet", &it)).concat())
+            .await?)
     }
 
     /// `pid` is a process in the node.
@@ -219,11 +228,28 @@ fn rules(cluster: &ClusterSpec, networks: &[(IpNet, IpAddr)]) -> String {
     )
 }
 
+/// Returns the rules of the chain `forward` that let connections to published ports pass.
+fn published(cluster: &ClusterSpec) -> String {
+    let bridge = paths::bridge(&cluster.name);
+    let rules =
+        cluster.publish.iter().flat_map(|name| [(name, &bridge, "original"), (&bridge, name, "reply")]);
+    rules.fold(String::new(), |text, (from, to, direction)| {
+        format!(
+            "{text}    iifname \"{from}\" oifname \"{to}\" ct status dnat ct direction {direction} accept\n"
+        )
+    })
+}
+
 /// Packets are rejected before routing, so that senders get an answer even if this machine does not forward.
 fn without_egress(cluster: &ClusterSpec, nodes: &[IpNet]) -> String {
+    let published = published(cluster);
     let bridge = paths::bridge(&cluster.name);
-    let mut text =
-        String::from("  chain prerouting {\n    type filter hook prerouting priority raw; policy accept;\n");
+    let mut text = String::from(if cluster.publish.is_empty() {
+        "  chain prerouting {\n    type filter hook prerouting priority raw; policy accept;\n"
+    } else {
+        // After connection tracking, which knows the replies from published ports.
+        "  chain prerouting {\n    type filter hook prerouting priority mangle; policy accept;\n    ct status dnat ct direction reply accept\n"
+    });
     // The pod network may send packets between pods without encapsulation, and with br_netfilter bridged packets pass these
     // rules too.
     let inside = cluster.pod_ranges.iter().chain(nodes);
@@ -238,7 +264,7 @@ fn without_egress(cluster: &ClusterSpec, nodes: &[IpNet]) -> String {
         text,
         "  }}\n\
          \x20 chain forward {{\n\
-         \x20   type filter hook forward priority filter; policy accept;\n\
+         \x20   type filter hook forward priority filter; policy accept;\n{published}\
          \x20   iifname \"{bridge}\" oifname \"{bridge}\" accept\n\
          \x20   iifname \"{bridge}\" drop\n\
          \x20   oifname \"{bridge}\" drop\n\
@@ -249,10 +275,11 @@ fn without_egress(cluster: &ClusterSpec, nodes: &[IpNet]) -> String {
 
 /// Outgoing packets are masqueraded to this machine's address. Incoming connections are dropped.
 fn with_egress(cluster: &ClusterSpec, nodes: &[IpNet]) -> String {
+    let published = published(cluster);
     let bridge = paths::bridge(&cluster.name);
     let mut text = format!(
         "  chain forward {{\n\
-         \x20   type filter hook forward priority filter; policy accept;\n\
+         \x20   type filter hook forward priority filter; policy accept;\n{published}\
          \x20   iifname \"{bridge}\" oifname \"{bridge}\" accept\n"
     );
     let own = cluster.pod_ranges.iter().chain(&cluster.service_ranges).chain(nodes);
@@ -307,6 +334,7 @@ mod tests {
 
     fn cluster(egress: bool) -> ClusterSpec {
         ClusterSpec {
+            publish: Vec::new(),
             name: "home".into(),
             image: "kayak.local/node:v1".into(),
             network: ClusterNetwork::Bridge { range: nodes()[0].0, gateway: nodes()[0].1, second: None },

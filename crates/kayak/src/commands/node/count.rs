@@ -82,6 +82,7 @@ pub fn remove(cx: &Context, args: &RemoveArgs) -> Result<ExitCode, CommandError>
         return Err(CommandError::usage(format!("there is no node `{unknown}`, but {existing}"))
             .hint("nothing was changed"));
     }
+    crate::volumes::print_deleted(cx, &name, |node| args.nodes.contains(node));
     confirm(args.yes, &format!("Delete {list}?"))?;
     let remove = args.nodes.iter().map(|node| format!("node/{node}")).collect();
     let code = apply(cx, &load(cx, counts)?, Named { remove, ..Named::default() }, None, &args.run)?;

@@ -70,6 +70,43 @@ fn cable(cluster: &Cluster, node: &str) -> String {
     links.find(is_end).expect("the node has a link").file_name().into_string().unwrap()
 }
 
+const SERVICE: &str = "10.253.50.240:80";
+
+fn wait_for_service_address(cluster: &Cluster, node: &str, is_there: bool) {
+    eventually("the Service's address", || {
+        let addresses = cluster.shell(node, &["ip", "address"]);
+        if addresses.contains("10.253.50.240") == is_there { Ok(()) } else { Err(addresses) }
+    });
+}
+
+/// Creates a Service whose only pod is on a node, which therefore gets its address. Then it gets the pods of all nodes.
+fn announce_service_on(cluster: &Cluster, node: &str) {
+    let local = r#"--overrides={"spec":{"externalTrafficPolicy":"Local"}}"#;
+    cluster.kubectl(&[
+        "expose",
+        "pod",
+        &format!("web-{node}"),
+        "--name=announced",
+        "--type=LoadBalancer",
+        "--port=80",
+        "--target-port=8080",
+        local,
+    ]);
+    eventually("the Service", || web::fetch_within(SERVICE, Duration::from_secs(1)));
+    wait_for_service_address(cluster, node, true);
+    cluster.kubectl(&["set", "selector", "service/announced", "app=web-on-node"]);
+    let nodes = [
+        "get",
+        "endpointslices",
+        "-l",
+        "kubernetes.io/service-name=announced",
+        "-o",
+        "jsonpath={..nodeName}",
+    ];
+    cluster.wait_for(&nodes, |nodes| nodes.contains("worker"));
+}
+
+/// The leader also has the address of a Service, so another controller must take over before that can move.
 pub fn partitioned_leader_accepts_no_writes(cluster: &Cluster) {
     let (isolated, old_leader) = leader(cluster);
     let (client, cable, netns) =
@@ -77,9 +114,12 @@ pub fn partitioned_leader_accepts_no_writes(cluster: &Cluster) {
     let set_link = |state| succeed(Command::new("ip").args(["link", "set", "dev", &cable, state]));
     let write =
         |name: &str| netns.run(|| create(&client, "127.0.0.1:6443", "default", name, Duration::from_secs(5)));
+    announce_service_on(cluster, isolated);
     while_writing(cluster, "partition", || {
         let start = Instant::now();
         set_link("down");
+        eventually("the Service on another node", || web::fetch_within(SERVICE, Duration::from_millis(200)));
+        assert_within("the move of a Service's address", start.elapsed(), Duration::from_secs(5));
         eventually("another leader", || {
             let leader =
                 cluster.agent_status(other_controllers(isolated)[0]).etcd.and_then(|etcd| etcd.leader);
@@ -100,7 +140,8 @@ pub fn partitioned_leader_accepts_no_writes(cluster: &Cluster) {
     eventually("writes on the controller that was isolated", || write("reconnected"));
     let names = cluster.kubectl(&["get", "configmaps", "-o", "name"]);
     assert!(!names.contains("split-"), "{names}");
-    cluster.kubectl(&["delete", "configmap", "reconnected"]);
+    wait_for_service_address(cluster, isolated, false);
+    cluster.kubectl(&["delete", "configmap/reconnected", "service/announced"]);
 }
 
 /// A hung API server accepts connections and answers none.

@@ -50,7 +50,8 @@ impl HostResources {
     /// Returns `None` if the cluster is not on the host network.
     pub(crate) fn of(cluster: &ClusterSpec) -> Option<Self> {
         let ClusterNetwork::Host(network) = &cluster.network else { return None };
-        let addresses = cluster.api_address.into_iter().chain(network.vip);
+        let addresses =
+            cluster.api_address.into_iter().chain(network.vip).chain(network.pool.iter().copied());
         let ipv6 = |address| match address {
             IpAddr::V4(_) => None,
             IpAddr::V6(address) => Some(address),
@@ -166,6 +167,9 @@ fn prerouting(cluster: &ClusterSpec, network: &HostNetwork) -> String {
             "{family} daddr {{ {addresses} }} meta l4proto {{ 6, 17 }} th dport {{ {ports} }} drop"
         ));
     }
+    for (family, pool) in by_family(&network.pool.iter().copied().map(IpNet::from).collect::<Vec<_>>()) {
+        line(format!("{family} daddr {{ {} }} drop", pool.join(", ")));
+    }
     if !wildcard_ports.is_empty() {
         let ports: Vec<_> = wildcard_ports.iter().map(u16::to_string).collect();
         line(format!("udp dport {{ {} }} drop", ports.join(", ")));
@@ -257,6 +261,7 @@ mod tests {
 
     fn network() -> HostNetwork {
         HostNetwork {
+            pool: Vec::new(),
             interface: "tun0".into(),
             address: "10.8.0.1".parse().unwrap(),
             second_address: None,
@@ -268,6 +273,7 @@ mod tests {
 
     fn cluster(egress: bool) -> ClusterSpec {
         ClusterSpec {
+            publish: Vec::new(),
             name: "home".into(),
             image: "kayak.local/node:v1".into(),
             network: ClusterNetwork::Host(network()),

@@ -1,0 +1,63 @@
+//! The machine's rules that forward ports into the cluster.
+
+use std::net::{IpAddr, SocketAddr};
+
+use super::{Assignment, Node, Port, Service};
+
+/// The name of the nftables table (family `inet`).
+pub fn publish_table(cluster: &str) -> String {
+    format!("kayak-{cluster}_publish")
+}
+
+/// Renders a script for `nft` that replaces the table atomically. Its chains come after those of the machine, whose own
+/// forwarded ports therefore win.
+pub fn publish_rules(
+    cluster: &str,
+    interfaces: &[String],
+    services: &[(&Service, Assignment)],
+    nodes: &[Node],
+) -> String {
+    let mut rules = String::new();
+    for (service, assignment) in services {
+        let Some(node) = nodes.iter().find(|node| assignment.node() == Some(&node.name)) else { continue };
+        for &address in assignment.addresses() {
+            rules.extend(service.ports.iter().filter_map(|port| rule(service, address, port, node)));
+        }
+    }
+    let (table, interfaces) = (publish_table(cluster), interfaces.join("\", \""));
+    format!(
+        r#"table inet {table}
+delete table inet {table}
+table inet {table} {{
+  chain services {{
+{rules}  }}
+  chain prerouting {{
+    type nat hook prerouting priority -90; policy accept;
+    iifname {{ "{interfaces}" }} jump services
+  }}
+  chain output {{
+    type nat hook output priority -90; policy accept;
+    jump services
+  }}
+}}
+"#
+    )
+}
+
+fn rule(service: &Service, address: IpAddr, port: &Port, node: &Node) -> Option<String> {
+    let family = if address.is_ipv4() { "ip" } else { "ip6" };
+    let to = *node.host.addresses.iter().find(|it| it.is_ipv4() == address.is_ipv4())?;
+    let to = SocketAddr::new(to, port.on_nodes?);
+    // kube-proxy checks the sources at the Service's address only, not at node ports.
+    let from = match &service.sources {
+        None => String::new(),
+        Some(all) => {
+            let ranges = all.iter().filter(|it| it.addr().is_ipv4() == address.is_ipv4());
+            let ranges =
+                ranges.map(|it| it.trunc().to_string()).reduce(|all, range| format!("{all}, {range}"))?;
+            format!("{family} saddr {{ {ranges} }} ")
+        }
+    };
+    let Port { protocol, number, .. } = port;
+    Some(format!("    {from}{family} daddr {address} {protocol} dport {number} dnat {family} to {to}\n"))
+}

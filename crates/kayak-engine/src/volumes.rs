@@ -1,0 +1,84 @@
+//! The volumes of this machine's nodes, whether they run or not.
+
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+
+use camino::{Utf8Path, Utf8PathBuf};
+use fs_err as fs;
+use kayak_core::object::ObjectId;
+use kayak_core::paths::VOLUMES_DIR;
+use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
+use serde_json::json;
+
+use crate::api::{self, ApiError};
+use crate::driver::{Driver, NodeSpec};
+
+/// Returns the directory of this machine that has a node's volumes.
+pub fn directory(driver: &dyn Driver, node: &NodeSpec) -> Option<Utf8PathBuf> {
+    node.volumes()
+        .or_else(|| Some(driver.directory(&node.id, "/var".into())?.join(VOLUMES_DIR.strip_prefix("/var/")?)))
+}
+
+/// Lists the entries of such a directory, sorted. Those of the StorageClass are called `VOLUME_NAMESPACE_CLAIM`.
+pub fn names(directory: &Utf8Path) -> io::Result<Vec<String>> {
+    if !fs::exists(directory)? {
+        return Ok(Vec::new());
+    }
+    let names = fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    let mut names = names.collect::<io::Result<Vec<_>>>()?;
+    names.sort();
+    Ok(names)
+}
+
+/// Returns the bytes that a volume takes on its disk. Files may vanish meanwhile.
+pub fn size(volume: &Utf8Path) -> io::Result<u64> {
+    let (mut paths, mut bytes) = (vec![PathBuf::from(volume)], 0);
+    while let Some(path) = paths.pop() {
+        let counted = fs::symlink_metadata(&path).and_then(|file| {
+            bytes += file.blocks() * 512;
+            if file.is_dir() {
+                for entry in fs::read_dir(&path)? {
+                    paths.push(entry?.path());
+                }
+            }
+            Ok(())
+        });
+        counted.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
+    }
+    Ok(bytes)
+}
+
+/// Binds the StorageClass's volumes of one node to another, which has got their data. Their claims stay.
+pub async fn move_to(client: &kube::Client, from: &str, to: &str) -> Result<(), ApiError> {
+    const NODES: &str = "/spec/nodeAffinity/required/nodeSelectorTerms/0/matchExpressions/0/values";
+    const SELECTED: &str = "local.path.provisioner/selected-node";
+    let id = |name: &str| ObjectId::new("v1", "PersistentVolume", None, name);
+    let volumes = api::handle(client, &id(""));
+    let listed = volumes.list(&ListParams::default()).await;
+    for mut volume in
+        listed.map_err(|source| ApiError::List { kind: "PersistentVolume".into(), source: source.into() })?
+    {
+        let selected = volume.metadata.annotations.as_mut().and_then(|all| all.get_mut(SELECTED));
+        let Some((selected, nodes)) =
+            selected.filter(|node| *node == from).zip(volume.data.pointer_mut(NODES))
+        else {
+            continue;
+        };
+        (*selected, *nodes) = (to.into(), json!([to]));
+        (volume.metadata.resource_version, volume.metadata.uid) = (None, None);
+        let name = volume.metadata.name.clone().unwrap_or_default();
+        // The affinity of a volume cannot change.
+        let replace = async {
+            volumes.delete(&name, &DeleteParams::default()).await?;
+            let release = Patch::Merge(json!({ "metadata": { "finalizers": null } }));
+            match volumes.patch(&name, &PatchParams::default(), &release).await {
+                Err(kube::Error::Api(status)) if status.code == 404 => {}
+                patched => drop(patched?),
+            }
+            volumes.create(&PostParams::default(), &volume).await
+        };
+        replace.await.map_err(ApiError::object("move", &id(&name)))?;
+    }
+    Ok(())
+}

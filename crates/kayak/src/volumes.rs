@@ -1,0 +1,32 @@
+//! Lists the data that a command is about to delete.
+
+use kayak_engine::driver::NodeId;
+use kayak_engine::volumes;
+
+use crate::context::{Context, block_on};
+use crate::error::CommandError;
+use crate::report;
+use crate::status_text::megabytes;
+
+/// Prints the volumes of the chosen nodes. Damaged nodes can be removed too, so an error is only printed.
+pub fn print_deleted(cx: &Context, cluster: &str, is_chosen: impl Fn(&String) -> bool) {
+    let listed = block_on(async {
+        let driver = cx.driver()?;
+        for node in driver.nodes(cluster).await?.into_iter().filter(is_chosen) {
+            let spec = driver.spec(&NodeId::new(cluster, &node)).await?;
+            let Some(directory) = spec.and_then(|spec| volumes::directory(&*driver, &spec)) else { continue };
+            for (index, name) in volumes::names(&directory)?.iter().enumerate() {
+                if index == 0 {
+                    report::note(&format!("this deletes the volumes of `{node}` in {directory}:"));
+                }
+                let claim = name.strip_prefix("pvc-").and_then(|it| it.split_once('_'));
+                let claim = claim.map_or_else(|| name.clone(), |(_, claim)| claim.replace('_', "/"));
+                report::note(&format!("  {claim} ({})", megabytes(volumes::size(&directory.join(name))?)));
+            }
+        }
+        Ok::<_, CommandError>(())
+    });
+    if let Err(error) = listed {
+        report::note(&format!("this deletes all volumes, which cannot be listed: {}", error.line()));
+    }
+}
