@@ -141,7 +141,12 @@ impl Cluster {
     }
 
     pub fn assert_plan_is_empty(&self) {
-        assert_eq!(self.kayak(&["plan"]).trim(), "nothing to do");
+        // A kubelet that has just restarted reports its pods as not ready for a moment.
+        let plan = eventually("ready pods", || {
+            let plan = self.kayak(&["plan"]);
+            if plan.starts_with("verify:") { Err(plan) } else { Ok(plan) }
+        });
+        assert_eq!(plan.trim(), "nothing to do");
     }
 
     /// `kayak status` as JSON, and whether it says that the cluster is healthy.
