@@ -26,6 +26,8 @@ use crate::rollout::{Verdict, node_ready, registered, rolled_out, skipped_nodes}
 
 /// The timeout of a single evaluation.
 const LOOK: Duration = Duration::from_secs(2);
+/// A watch can fall silent without an error when the etcd member of its API server restarts.
+const RELIST: Duration = Duration::from_secs(15);
 
 #[derive(Debug, thiserror::Error)]
 #[error("gave up after {seconds} s waiting until {check}: {reason}{}", evidence_text(.evidence))]
@@ -323,7 +325,10 @@ fn changes<'a>(
     mut evaluate: impl FnMut(watcher::Event<DynamicObject>) -> Option<Verdict> + Send + 'a,
 ) -> BoxStream<'a, Verdict> {
     let only = watcher::Config::default().fields(&format!("metadata.name={}", id.name));
-    let events = watcher(handle(cluster.client(), id), only).default_backoff();
+    let api = handle(cluster.client(), id);
+    let watch =
+        move |()| watcher(api.clone(), only.clone()).default_backoff().take_until(tokio::time::sleep(RELIST));
+    let events = futures::stream::repeat(()).flat_map(watch);
     let verdicts = events.map(move |event| match event {
         Ok(event) => evaluate(event),
         Err(error) => Some(Verdict::NotYet(format!("the API does not answer: {error}"))),
