@@ -52,22 +52,21 @@ impl Tools {
 
     /// Creates the missing parts of the cluster's network.
     pub(crate) async fn connect_cluster(&self, cluster: &ClusterSpec) -> Result<(), LocalError> {
-        let published = publish_table(&cluster.name);
-        if cluster.publish.is_empty()
-            && tables().map_err(LocalError::Tables)?.contains(&format!("inet {published}"))
-        {
-            self.nft(&delete_table("inet", &published)).await?;
-        }
+        let unpublish = if cluster.publish.is_empty() {
+            delete_table("inet", &publish_table(&cluster.name))
+        } else {
+            String::new()
+        };
         // The rules come first, so that no packet can pass without them.
         match &cluster.network {
             ClusterNetwork::Bridge { range, gateway, second } => {
                 let networks = networks((*range, *gateway), *second);
-                self.nft(&rules(cluster, &networks)).await?;
+                self.nft(&(unpublish + &rules(cluster, &networks))).await?;
                 let exists = is_link(&paths::bridge(&cluster.name))?;
                 self.ip(&bridge(cluster, &networks, exists)).await?;
             }
             ClusterNetwork::Host(network) => {
-                self.nft(&host::rules(cluster, network)).await?;
+                self.nft(&(unpublish + &host::rules(cluster, network))).await?;
                 self.ip(&host::routes(cluster)).await?;
             }
         }
