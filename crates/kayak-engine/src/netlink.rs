@@ -27,16 +27,26 @@ const NESTED: u16 = 0x8000;
 /// The message type, and the payload after the header.
 pub(crate) type Message = (u16, Vec<u8>);
 
-pub(crate) struct Netlink(OwnedFd);
+pub(crate) struct Netlink(OwnedFd, Option<Protocol>);
 
 impl Netlink {
     /// `None` is `NETLINK_ROUTE`.
     pub(crate) fn open(protocol: Option<Protocol>) -> io::Result<Self> {
-        Ok(Self(socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, protocol)?))
+        Ok(Self(
+            socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, protocol)?,
+            protocol,
+        ))
     }
 
     pub(crate) fn list(&self, kind: u16, body: &[u8]) -> io::Result<Vec<Message>> {
-        self.request(kind, REQUEST | DUMP, body)
+        let mut retries = 0..10;
+        loop {
+            // On another socket, which keeps the rest of an interrupted list.
+            match Self::open(self.1)?.request(kind, REQUEST | DUMP, body) {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted && retries.next().is_some() => {}
+                listed => return listed,
+            }
+        }
     }
 
     pub(crate) fn create(&self, kind: u16, body: &[u8]) -> io::Result<Vec<Message>> {
@@ -75,7 +85,7 @@ fn parse(mut datagram: &[u8], messages: &mut Vec<Message>) -> io::Result<bool> {
         let message = message.ok_or_else(|| io::Error::other("the kernel's answer is truncated"))?;
         let (kind, flags) = (short(message, 4).unwrap_or(0), short(message, 6).unwrap_or(0));
         if flags & INTERRUPTED != 0 {
-            return Err(io::Error::other("the list changed while it was read"));
+            return Err(io::Error::new(io::ErrorKind::Interrupted, "the list changed while it was read"));
         }
         match kind {
             DONE => return Ok(true),
