@@ -40,6 +40,9 @@ const LEFT_OUT: [&str; 20] = [
     "var/lib",
 ];
 
+/// One file for each package, with its version.
+const PACKAGE_LIST: &str = "var/lib/dpkg/status.d";
+
 /// Directories that containers and their runtimes expect.
 const EXPECTED: [(&str, u32); 10] = [
     ("dev", 0o755),
@@ -169,7 +172,8 @@ fn left_out(path: &Utf8Path) -> bool {
     let is_document = path.starts_with("usr/share/doc") && path.file_name() != Some("copyright");
     // usr/lib/<processor>/gconv: eight megabytes of character sets.
     let is_charset = path.iter().nth(3) == Some("gconv");
-    path == "" || is_document || is_charset || LEFT_OUT.iter().any(|part| path.starts_with(part))
+    let is_unused = LEFT_OUT.iter().any(|part| path.starts_with(part)) && !path.starts_with(PACKAGE_LIST);
+    path == "" || is_document || is_charset || is_unused
 }
 
 fn target(entry: &tar::Entry<'_, File>) -> io::Result<Utf8PathBuf> {
@@ -212,5 +216,6 @@ mod tests {
         assert!(left_out("usr/share/doc/bash/README".into()));
         assert!(left_out("var/cache/apt/pkgcache.bin".into()));
         assert!(!left_out("usr/bin/bash".into()));
+        assert!(!left_out("var/lib/dpkg/status.d/bash".into()));
     }
 }

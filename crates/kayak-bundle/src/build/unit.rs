@@ -195,6 +195,10 @@ fn go_build(component: &Component, source: Utf8PathBuf, output: &Utf8Path) -> In
     Invocation { directory: source, environment, arguments }
 }
 
+/// The variant `extract` leaves no database of dpkg. This hook lists the packages where images without dpkg have them, so that
+/// SBOM tools and vulnerability scanners find their versions.
+const LIST_PACKAGES: &str = r#"set -e; cd "$1"; mkdir -p var/lib/dpkg/status.d; for deb in var/cache/apt/archives/*.deb; do dpkg-deb --field "$deb" Package Version Architecture Source >"var/lib/dpkg/status.d/$(dpkg-deb --field "$deb" Package)"; done"#;
+
 fn mmdebstrap(
     packages: &[String],
     suite: &str,
@@ -206,6 +210,7 @@ fn mmdebstrap(
         "mmdebstrap".to_owned(),
         "--variant=extract".to_owned(),
         format!("--include={}", packages.join(",")),
+        format!("--extract-hook={LIST_PACKAGES}"),
         suite.to_owned(),
         output.join(ARCHIVE).into_string(),
     ];
