@@ -34,7 +34,7 @@ check: deps-check ## Formatting, lints, licences
 	cargo deny --log-level error check bans licenses sources
 
 # Always the whole workspace: with fewer crates, dependencies have fewer features and are compiled again.
-unit: deps ## Tests without clusters: all but e2e
+unit: deps target/docker-registry ## Tests without clusters: all but e2e
 	$(CARGO_TEST) --lib --bins --test '[!e]*'
 
 e2e: deps ## Tests with real etcd, nodes and clusters, as root
@@ -81,6 +81,9 @@ build: deps ## The kayak binary
 
 bundle: build ## All images of a cluster
 	$(KAYAK) bundle build
+
+target/docker-registry: | deps
+	scripts/unpack-registry $@
 
 deps: ## Install missing Debian packages
 	scripts/install-deps

@@ -9,6 +9,7 @@ use std::thread;
 use camino::{Utf8Path, Utf8PathBuf};
 use tar::{EntryType, Header};
 
+use crate::architecture;
 use crate::bundle::{Bundle, Image, OpenError};
 use crate::digest::{Digest, Hashing};
 use crate::files::{self, FileError, Lock};
@@ -48,6 +49,8 @@ pub enum ImportError {
     Open { file: Utf8PathBuf, source: OpenError },
     #[error("`{file}` does not hold a whole bundle: blob `{blob}` is missing")]
     Incomplete { file: Utf8PathBuf, blob: Digest },
+    #[error("`{file}` is a bundle for {architecture}, which is not this machine's architecture")]
+    Architecture { file: Utf8PathBuf, architecture: String },
     #[error(transparent)]
     File(#[from] FileError),
 }
@@ -72,9 +75,7 @@ impl Bundle {
         // A bundle holds no secrets.
         let mode = Permissions::from_mode(0o644);
         let mut unfinished = tempfile::Builder::new().permissions(mode).tempfile_in(files::parent(file))?;
-        let mut encoder = zstd::Encoder::new(BufWriter::new(&mut unfinished), COMPRESSION)?;
-        encoder.include_checksum(true)?;
-        encoder.multithread(cores())?;
+        let mut encoder = encoder(BufWriter::new(&mut unfinished))?;
         self.write_archive(&mut encoder, &self.images().iter().collect::<Vec<_>>())?;
         encoder.finish()?.flush()?;
         unfinished.as_file().sync_all()?;
@@ -112,6 +113,14 @@ impl Bundle {
         files::commit_directory(&unfinished, directory)?;
         Self::open(directory).map_err(|source| ImportError::Open { file: file.to_owned(), source })
     }
+}
+
+/// Returns a compressor whose output does not depend on the number of cores.
+pub(crate) fn encoder<W: Write>(out: W) -> io::Result<zstd::Encoder<'static, W>> {
+    let mut encoder = zstd::Encoder::new(out, COMPRESSION)?;
+    encoder.include_checksum(true)?;
+    encoder.multithread(cores())?;
+    Ok(encoder)
 }
 
 fn cores() -> u32 {
@@ -181,6 +190,9 @@ fn check_whole(
 ) -> Result<(), ImportError> {
     let bundle =
         Bundle::open(directory).map_err(|source| ImportError::Open { file: file.to_owned(), source })?;
+    if let Some(architecture) = architecture::foreign(bundle.images().iter().map(|image| &image.descriptor)) {
+        return Err(ImportError::Architecture { file: file.to_owned(), architecture });
+    }
     match bundle.blobs().find(|blob| received.get(&blob.digest) != Some(&blob.size)) {
         None => Ok(()),
         Some(blob) => {

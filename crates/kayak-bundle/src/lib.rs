@@ -6,6 +6,7 @@
 //!
 //! All functions block; async callers run them on a separate thread.
 
+mod architecture;
 mod archive;
 pub mod build;
 mod bundle;
@@ -16,6 +17,7 @@ mod files;
 mod fixture;
 mod layout;
 mod previous;
+pub mod registry;
 mod tree;
 mod unpack;
 mod userland;

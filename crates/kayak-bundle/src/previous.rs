@@ -9,7 +9,7 @@ use crate::bundle::{Bundle, Image};
 use crate::files::{self, FileError, Lock};
 use crate::layout::{Descriptor, Layout, NAME};
 
-fn place(bundle: &Utf8Path) -> Utf8PathBuf {
+pub(crate) fn place(bundle: &Utf8Path) -> Utf8PathBuf {
     format!("{bundle}.previous").into()
 }
 
@@ -35,7 +35,7 @@ pub(crate) fn keep(bundle: &Utf8Path, new: &[Descriptor]) -> Result<(), FileErro
 }
 
 /// Images may share blobs, and a damaged bundle lacks some.
-fn link(from: &Utf8Path, to: &Utf8Path) -> Result<(), FileError> {
+pub(crate) fn link(from: &Utf8Path, to: &Utf8Path) -> Result<(), FileError> {
     match fs::hard_link(from, to) {
         Err(source) if !matches!(source.kind(), io::ErrorKind::AlreadyExists | io::ErrorKind::NotFound) => {
             Err(FileError::Write { path: to.to_owned(), source })

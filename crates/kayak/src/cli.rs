@@ -82,7 +82,7 @@ enum Command {
     /// Load images into nodes
     #[command(subcommand)]
     Image(commands::image::ImageCommand),
-    /// Build, verify, export and import the images of the control plane
+    /// Build, verify, copy, push and pull the images of the control plane
     #[command(subcommand)]
     Bundle(commands::bundle::BundleCommand),
     Audit(commands::audit::AuditArgs),

@@ -5,7 +5,7 @@ use std::future::Future;
 use std::sync::Arc;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use kayak_bundle::{Bundle, Catalog, Options, build};
+use kayak_bundle::{Bundle, Catalog, Options};
 use kayak_core::assets::{Assets, KUBECONFIG};
 use kayak_core::cluster::Images;
 use kayak_core::config::Config;
@@ -19,6 +19,7 @@ use kayak_engine::observe::observe;
 use kayak_engine::{asset_dir, keystore};
 use time::OffsetDateTime;
 
+use crate::bundle::{RELEASED, obtain};
 use crate::error::CommandError;
 use crate::lock::Lock;
 use crate::report::{Output, Progress};
@@ -135,7 +136,7 @@ impl Context {
             .hint("start it with `kayak resume`"))
     }
 
-    /// Opens the bundle, and builds it first if it lacks an image of this kayak.
+    /// Opens the bundle, and pulls or builds it first if it lacks an image of this kayak.
     /// `kubernetes` is a minor version, if not the default one.
     pub fn bundle(&self, progress: &Progress, kubernetes: Option<&str>) -> Result<Bundle, CommandError> {
         self.build_bundle(progress, kubernetes, &[]).map_err(CommandError::from_cause)
@@ -160,10 +161,7 @@ impl Context {
         };
         let catalog =
             Catalog::with_kubernetes(kubernetes)?.with_add_ons(|it| options.add_ons.contains(&it.name));
-        match Bundle::complete(&options.bundle, &catalog.references())? {
-            Some(bundle) => Ok(bundle),
-            None => Ok(build(&options, |event| progress.build_event(&event))?),
-        }
+        obtain(RELEASED, &options, &catalog.references(), progress)
     }
 
     /// Returns the driver of this machine. Its nodes run the program of this process.

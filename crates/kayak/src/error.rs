@@ -22,6 +22,7 @@ use kayak_engine::reconcile::ReconcileError;
 use kayak_engine::settings::SettingError;
 
 use crate::atomic_write::FileError;
+use crate::bundle::{TransferError, build_hints};
 use crate::invoking_user::InvokingUserError;
 use crate::report;
 
@@ -142,13 +143,10 @@ fn advise(error: &(dyn Error + Send + Sync + 'static)) -> (Kind, Vec<String>) {
         return (Kind::Usage, hints.map(str::to_owned).into());
     }
     if let Some(build) = error.downcast_ref::<BuildError>() {
-        let packages: Vec<_> = build.packages_to_install().into_iter().collect();
-        let hint = if packages.is_empty() {
-            "run `kayak bundle build` again: it continues with the failed component".to_owned()
-        } else {
-            format!("install the missing packages: `apt-get install {}`", packages.join(" "))
-        };
-        return (Kind::Failed, vec![hint]);
+        return (Kind::Failed, build_hints(build));
+    }
+    if let Some(transfer) = error.downcast_ref::<TransferError>() {
+        return (Kind::Failed, transfer.hints());
     }
     if let Some(AssetDirError::Assets { .. }) = error.downcast_ref() {
         return (Kind::Usage, Vec::new());

@@ -79,7 +79,8 @@ mod tests {
     const WITH_JSON: &str = "\
         backup get, backup keygen, backup list, backup show, restore, dashboard, monitoring, \
         etcd adopt, etcd defrag, etcd members, etcd move-leader, etcd status, \
-        audit, bundle build, bundle export, bundle import, bundle ls, bundle verify, certs renew, certs rotate-ca, config diff, \
+        audit, bundle build, bundle export, bundle import, bundle ls, bundle pull, bundle push, bundle verify, \
+        certs renew, certs rotate-ca, config diff, \
         config edit, config schema, config show, config validate, disable, down, drill, enable, \
         image list, image load, image remove, join, kubeconfig, node add, node drain, node list, node ps, node reboot, \
         node remove, phases, plan, preflight, recover, render, resume, start, status, stop, \

@@ -6,6 +6,7 @@ mod args;
 mod atomic_write;
 mod backup;
 mod boot;
+mod bundle;
 mod cli;
 mod commands;
 mod configuration;

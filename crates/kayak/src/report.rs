@@ -1,5 +1,7 @@
 //! Prints data to stdout, and everything else to stderr.
 
+mod transfer;
+
 use std::io::{IsTerminal as _, Write as _};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -16,7 +18,10 @@ use serde::Serialize;
 use similar::{ChangeTag, TextDiff};
 use tracing_subscriber::EnvFilter;
 
+pub use self::transfer::TransferBar;
 use crate::plan::edited;
+
+const SPINNER: &str = "{spinner} {wide_msg}";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Output {
@@ -210,7 +215,7 @@ impl Progress {
         } else {
             ProgressBar::hidden()
         };
-        if let Ok(style) = ProgressStyle::with_template("{spinner} {wide_msg}") {
+        if let Ok(style) = ProgressStyle::with_template(SPINNER) {
             bar.set_style(style);
         }
         bar.enable_steady_tick(Duration::from_millis(120));
@@ -386,18 +391,4 @@ impl Progress {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn constantly_changing_values_are_no_difference() {
-        let shown = |lines: [&str; 2], settled: [&str; 2]| Shown {
-            lines: lines.map(str::to_owned).into(),
-            settled: settled.map(|line| format!("{line}\n")).concat(),
-        };
-        let before = shown(["a yes 1", "b  yes 1"], ["a yes ?", "b yes ?"]);
-        assert!(differences(&before, &shown(["a yes 2", "b yes 2"], ["a yes ?", "b yes ?"])).is_empty());
-        let now = shown(["a yes 3", "b no  3"], ["a yes ?", "b no ?"]);
-        assert_eq!(differences(&before, &now), ["- b  yes 1", "+ b no  3"]);
-    }
-}
+mod tests;

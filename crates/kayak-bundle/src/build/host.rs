@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 
 use camino::Utf8Path;
 
+use crate::architecture;
 use crate::catalog::GoBuild;
 
 /// The release whose packages are used where the machine itself is not Debian.
@@ -33,11 +34,7 @@ impl Host {
         let sources = SOURCES.into_iter().find(|path| Utf8Path::new(path).is_file());
         Self {
             go: output("go", &["version"]),
-            architecture: match std::env::consts::ARCH {
-                "x86_64" => "amd64",
-                "aarch64" => "arm64",
-                other => other,
-            },
+            architecture: architecture::own(),
             sources: suite.as_ref().and(sources),
             suite: suite.unwrap_or_else(|| DEFAULT_SUITE.to_owned()),
         }

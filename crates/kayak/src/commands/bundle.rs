@@ -1,12 +1,14 @@
 use std::process::ExitCode;
 use std::time::Instant;
 
-use camino::Utf8PathBuf;
+use camino::{Utf8Path, Utf8PathBuf};
+use kayak_bundle::registry::{Access, Artifact, Reference, RegistryError, Transfer};
 use kayak_bundle::{Bundle, Catalog, Options, build};
 use kayak_core::config::Config;
 use kayak_core::names::ADD_ONS;
 use serde_json::json;
 
+use crate::bundle::{self, RELEASED, TransferError};
 use crate::context::Context;
 use crate::error::CommandError;
 use crate::report::{self, Output, Progress};
@@ -44,6 +46,44 @@ pub enum BundleCommand {
         /// The exported file
         file: Utf8PathBuf,
     },
+    /// Upload the bundle to a registry, as an OCI artifact
+    ///
+    /// Uploads only the blobs that the repository lacks, and prints the reference by digest.
+    Push {
+        /// `REGISTRY/NAME:TAG`; with `@sha256:DIGEST`, a bundle that has another digest is refused
+        reference: Reference,
+        /// Only print the reference by digest; do not connect to the registry
+        #[arg(long)]
+        dry_run: bool,
+        #[command(flatten)]
+        registry: RegistryArgs,
+    },
+    /// Replace the bundle with one from a registry
+    ///
+    /// Downloads only the blobs that this machine lacks, and verifies every digest. Continues after an interruption.
+    Pull {
+        /// `REGISTRY/NAME:TAG` or `REGISTRY/NAME@sha256:DIGEST`; a released kayak knows its own
+        #[arg(default_value = RELEASED, required = RELEASED.is_none())]
+        reference: Reference,
+        #[command(flatten)]
+        registry: RegistryArgs,
+    },
+}
+
+#[derive(clap::Args)]
+pub struct RegistryArgs {
+    /// Trust the CA certificates in this PEM file instead of the machine's
+    #[arg(long, value_name = "FILE")]
+    ca: Option<Utf8PathBuf>,
+    /// Read credentials from this file instead of Docker's `config.json`; it has the same format
+    #[arg(long, value_name = "FILE")]
+    authfile: Option<Utf8PathBuf>,
+}
+
+impl From<RegistryArgs> for Access {
+    fn from(args: RegistryArgs) -> Self {
+        Self { ca: args.ca, auth_file: args.authfile }
+    }
 }
 
 pub fn run(cx: &Context, command: BundleCommand) -> Result<ExitCode, CommandError> {
@@ -76,8 +116,47 @@ pub fn run(cx: &Context, command: BundleCommand) -> Result<ExitCode, CommandErro
                 &format!("imported {images} images from {file}"),
             )?;
         }
+        BundleCommand::Push { reference, dry_run, registry } => {
+            push(cx, &directory, &reference, &registry.into(), dry_run)?;
+        }
+        BundleCommand::Pull { reference, registry } => {
+            let progress = Progress::new(cx.output);
+            let transfer = bundle::pull(&reference, &registry.into(), &directory, &progress)?;
+            progress.finish();
+            print_transfer(cx, &transfer)?;
+        }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn push(
+    cx: &Context,
+    directory: &Utf8Path,
+    reference: &Reference,
+    access: &Access,
+    dry_run: bool,
+) -> Result<(), CommandError> {
+    let failed = |source: RegistryError| TransferError::Push { reference: reference.to_string(), source };
+    let (start, progress) = (Instant::now(), Progress::new(cx.output));
+    progress.now("compress the bundle");
+    let artifact = Artifact::of(&Bundle::open(directory)?).map_err(failed)?;
+    progress.done("compress the bundle", start.elapsed().as_secs_f64());
+    let transfer = if dry_run {
+        artifact.reference(reference).map(|reference| Transfer { reference, bytes: 0 })
+    } else {
+        bundle::with_bar("push the bundle", &progress, |events| artifact.push(reference, access, events))
+    };
+    progress.finish();
+    print_transfer(cx, &transfer.map_err(failed)?)
+}
+
+fn print_transfer(cx: &Context, transfer: &Transfer) -> Result<(), CommandError> {
+    let reference = transfer.reference.to_string();
+    match cx.output {
+        Output::Json => report::json(&json!({ "reference": reference, "bytes": transfer.bytes }))?,
+        Output::Text => report::data(&reference),
+    }
+    Ok(())
 }
 
 fn list_images(cx: &Context, bundle: &Bundle) -> Result<(), CommandError> {
@@ -120,7 +199,7 @@ fn verify(cx: &Context, bundle: &Bundle) -> Result<ExitCode, CommandError> {
         bundle.discard(&damage)?;
         let lines: Vec<_> = damage.iter().map(|d| format!("\n  {d}")).collect();
         return Err(CommandError::failed(format!("the bundle is damaged:{}", lines.concat()))
-            .hint("repair it with `kayak bundle build`, or import it again"));
+            .hint("repair it with `kayak bundle build`, or import or pull it again"));
     }
     Ok(if damage.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -1,0 +1,18 @@
+//! A bundle runs on one processor architecture.
+
+use crate::layout::Descriptor;
+
+/// Returns this machine's architecture, as Go and OCI call it.
+pub(crate) fn own() -> &'static str {
+    match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    }
+}
+
+/// Returns the architecture of the first image that cannot run on this machine.
+pub(crate) fn foreign<'a>(images: impl IntoIterator<Item = &'a Descriptor>) -> Option<String> {
+    let mut platforms = images.into_iter().filter_map(|image| image.platform.as_ref());
+    platforms.find(|platform| platform.architecture != own()).map(|platform| platform.architecture.clone())
+}

@@ -1,0 +1,145 @@
+//! Where a missing bundle comes from: a release pulls it, every other kayak builds it.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use camino::Utf8Path;
+use kayak_bundle::registry::{Access, Reference, RegistryError, Transfer, TransferEvent, TransferListener};
+use kayak_bundle::{BuildError, Bundle, Catalog, Options, build};
+use kayak_engine::driver::Cause;
+
+use crate::report::{Progress, TransferBar};
+
+/// The bundle of this release, by digest. `scripts/release` sets it.
+pub const RELEASED: Option<&str> = option_env!("KAYAK_RELEASED_BUNDLE");
+
+const IMPORT_HINT: &str =
+    "or import the bundle of a release or of another machine: `kayak bundle import FILE`";
+
+#[derive(Debug, thiserror::Error)]
+pub enum TransferError {
+    #[error("failed to push the bundle to `{reference}`")]
+    Push { reference: String, source: RegistryError },
+    #[error("failed to pull the bundle `{reference}`")]
+    Pull { reference: String, source: RegistryError },
+}
+
+impl TransferError {
+    pub fn hints(&self) -> Vec<String> {
+        let (Self::Push { source, .. } | Self::Pull { source, .. }) = self;
+        let mut hints = vec![if source.is_denied() {
+            "check the name, and log in with `docker login REGISTRY`; `kayak bundle push` and `pull` also take `--authfile FILE`"
+        } else if matches!(source, RegistryError::Request { .. } | RegistryError::Download { .. }) {
+            "check the name and the network, and run the command again: it continues with the missing blobs; \
+             `kayak bundle push` and `pull` take `--ca FILE` for a private CA"
+        } else if matches!(source, RegistryError::DamagedBundle { .. }) {
+            "`kayak bundle verify` removes damaged blobs, and says how to replace them"
+        } else {
+            "the bundle was not changed"
+        }];
+        if matches!(self, Self::Pull { .. }) {
+            hints.extend([
+                "instead of pulling it, build it with `kayak bundle build`, which needs Go",
+                IMPORT_HINT,
+            ]);
+        }
+        hints.into_iter().map(str::to_owned).collect()
+    }
+}
+
+pub fn build_hints(error: &BuildError) -> Vec<String> {
+    let mut packages = error.packages_to_install();
+    if packages.is_empty() {
+        return vec!["run `kayak bundle build` again: it continues with the failed component".into()];
+    }
+    let mut hints = Vec::new();
+    if packages.remove("golang-go") {
+        hints.push(
+            "install Go 1.26 or newer from https://go.dev/dl; Debian's `golang-go` may be too old".into(),
+        );
+    }
+    if !packages.is_empty() {
+        let packages: Vec<_> = packages.into_iter().collect();
+        hints.push(format!("install the missing packages: `apt-get install {}`", packages.join(" ")));
+    }
+    hints.push(format!("{IMPORT_HINT}; `kayak bundle pull REFERENCE` gets it from a registry"));
+    hints
+}
+
+/// Returns a bundle with all `needed` images. `released` is [`RELEASED`].
+pub fn obtain(
+    released: Option<&str>,
+    options: &Options,
+    needed: &[String],
+    progress: &Progress,
+) -> Result<Bundle, Cause> {
+    if let Some(bundle) = Bundle::complete(&options.bundle, needed)? {
+        return Ok(bundle);
+    }
+    if let Some(reference) = released
+        && release_has(&Catalog::embedded()?, needed)
+    {
+        pull(&reference.parse()?, &Access::default(), &options.bundle, progress)?;
+        if let Some(bundle) = Bundle::complete(&options.bundle, needed)? {
+            return Ok(bundle);
+        }
+    }
+    Ok(build(options, |event| progress.build_event(&event))?)
+}
+
+/// The bundle of a release has the default Kubernetes and all add-ons.
+fn release_has(catalog: &Catalog, needed: &[String]) -> bool {
+    let released = catalog.references();
+    needed.iter().all(|image| released.contains(image))
+}
+
+pub fn pull(
+    reference: &Reference,
+    access: &Access,
+    directory: &Utf8Path,
+    progress: &Progress,
+) -> Result<Transfer, TransferError> {
+    with_bar("pull the bundle", progress, |events| Bundle::pull(reference, access, directory, events))
+        .map_err(|source| TransferError::Pull { reference: reference.to_string(), source })
+}
+
+/// Shows a progress bar during a transfer, and then how long it took.
+pub fn with_bar(
+    what: &'static str,
+    progress: &Progress,
+    transfer: impl FnOnce(&TransferListener) -> Result<Transfer, RegistryError>,
+) -> Result<Transfer, RegistryError> {
+    let (start, bar) = (Instant::now(), TransferBar::start(progress, what));
+    let events: TransferListener = Arc::new({
+        let bar = bar.clone();
+        move |event: TransferEvent| bar.show(event)
+    });
+    let result = transfer(&events);
+    bar.finish();
+    result.inspect(|_| progress.done(what, start.elapsed().as_secs_f64()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::Output;
+
+    #[test]
+    fn release_has_all_add_ons_but_only_the_default_kubernetes() {
+        let catalog = Catalog::embedded().unwrap();
+        assert!(release_has(&catalog, &catalog.references()));
+        assert!(!release_has(&catalog, &Catalog::with_kubernetes(Some("1.35")).unwrap().references()));
+    }
+
+    /// The control loop asks for the bundle from inside the runtime.
+    #[tokio::test]
+    async fn release_that_cannot_pull_explains_build_and_import() {
+        let cache = tempfile::tempdir().unwrap();
+        let options = Options::in_cache(Utf8Path::from_path(cache.path()).unwrap());
+        let needed = Catalog::embedded().unwrap().references();
+        let released = Some("127.0.0.1:1/kayak/bundle:v1");
+        let error = obtain(released, &options, &needed, &Progress::new(Output::Json)).unwrap_err();
+        let hints = error.downcast_ref::<TransferError>().unwrap().hints().concat();
+        assert!(hints.contains("kayak bundle build") && hints.contains("kayak bundle import"), "{hints}");
+    }
+}
