@@ -16,8 +16,13 @@ SOAK_FLAGS   ?=
 # How often `make soak` injects each fault.
 DRILL_ROUNDS ?= 4
 FUZZ_SECONDS ?= 60
+# Where a release is published (docs/releasing.md). The defaults are for a trial on this machine.
+BUNDLE_REPOSITORY ?= localhost:5000/kayak/bundle
+RELEASE_URL       ?= file://$(CURDIR)/dist
+RELEASE_PROFILE   ?= dist
+RELEASE_ADD_ONS   ?= local-path-provisioner,metrics-server,skipper
 
-.PHONY: up down test check unit e2e bench bench-fleets soak fuzz build bundle deps deps-check \
+.PHONY: up down test check unit e2e bench bench-fleets soak fuzz build bundle release deps deps-check deps-release \
 	$(addprefix soak-,settings $(PART))
 
 up: build bundle ## Bring a cluster up on this machine
@@ -82,6 +87,11 @@ build: deps ## The kayak binary
 bundle: build ## All images of a cluster
 	$(KAYAK) bundle build
 
+release: deps-release build ## The files of a release, in dist/
+	$(KAYAK) bundle build --add-ons $(RELEASE_ADD_ONS)
+	CARGO_TARGET=$(CARGO_TARGET) RELEASE_PROFILE=$(RELEASE_PROFILE) RELEASE_URL=$(RELEASE_URL) \
+		BUNDLE_REPOSITORY=$(BUNDLE_REPOSITORY) scripts/release
+
 target/docker-registry: | deps
 	scripts/unpack-registry $@
 
@@ -90,3 +100,8 @@ deps: ## Install missing Debian packages
 
 deps-check: deps
 	@command -v cargo-deny >/dev/null || cargo install --locked cargo-deny --version 0.20.2
+
+deps-release: deps
+	@grep -qx ID=debian /etc/os-release || { echo 'error: releases are built on Debian' >&2; exit 1; }
+	@command -v syft >/dev/null || { echo 'error: the SBOM needs `syft`: https://github.com/anchore/syft' >&2; exit 1; }
+	scripts/install-deps jq

@@ -1,4 +1,4 @@
-//! How the bundle reaches other machines: through a real registry on loopback.
+//! How kayak reaches other machines: the bundle through a real registry on loopback, and the binary through `install.sh`.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -275,4 +275,24 @@ fn build_without_go_explains_the_alternatives() {
     let mut build = Command::new(env!("CARGO_BIN_EXE_kayak"));
     build.args(["bundle", "build"]).env("KAYAK_CACHE_DIR", cache.path()).env("PATH", cache.path());
     assert!(fail(&mut build, "install Go").contains("kayak bundle import"));
+}
+
+#[test]
+fn install_script_installs_only_a_binary_with_the_right_checksum() {
+    let directory = tempfile::tempdir().unwrap();
+    let (release, installed) = (directory.path().join("release"), directory.path().join("bin/kayak"));
+    let (name, content) = (format!("kayak-linux-{ARCHITECTURE}"), b"#!/bin/sh\necho kayak\n");
+    let mut install = Command::new("sh");
+    install.arg(format!("{ROOT}/scripts/install.sh")).env("KAYAK_INSTALL_DIR", directory.path().join("bin"));
+    install.env("KAYAK_RELEASE_URL", format!("file://{}", release.display()));
+
+    write(&release.join(&name), content);
+    for wrong in [format!("{}  {name}\n", hex(b"other")), format!("{}  {name}.other\n", hex(content))] {
+        write(&release.join("SHA256SUMS"), wrong.as_bytes());
+        fail(&mut install, "checksum");
+        assert!(!installed.exists());
+    }
+    write(&release.join("SHA256SUMS"), format!("{}  {name}\n", hex(content)).as_bytes());
+    succeed(&mut install);
+    assert_eq!(succeed(&mut Command::new(installed)), "kayak\n");
 }
