@@ -11,17 +11,13 @@ use std::time::Duration;
 
 use kayak_core::chain::chain;
 use kayak_core::paths::{CA_FILE, KUBELET_PKI};
-use rustls::ServerConfig;
-use rustls::server::WebPkiClientVerifier;
-use rustls_pki_types::PrivateKeyDer;
-use rustls_pki_types::pem::PemObject as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use crate::status::StatusStore;
-use crate::tls::{TlsError, certificates, roots};
+use crate::tls::{Identity, TlsError, server_config};
 
 /// Of each client, so that none uses up the agent's. containerd opens a few for each image.
 const CONNECTIONS: usize = 64;
@@ -94,24 +90,10 @@ impl Server {
     }
 
     /// The files are read for each connection, since the kubelet renews its certificate.
-    fn acceptor(self) -> Result<TlsAcceptor, Failure> {
+    fn acceptor(self) -> Result<TlsAcceptor, TlsError> {
         let pair = Path::new(KUBELET_PKI).join("kubelet-server-current.pem");
-        let key = PrivateKeyDer::from_pem_file(&pair)
-            .map_err(|source| TlsError::Read { path: pair.clone(), source })?;
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let verifier = if self.verifies_clients {
-            WebPkiClientVerifier::builder_with_provider(
-                Arc::new(roots(Path::new(CA_FILE))?),
-                Arc::clone(&provider),
-            )
-            .build()?
-        } else {
-            WebPkiClientVerifier::no_client_auth()
-        };
-        let config = ServerConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()?
-            .with_client_cert_verifier(verifier)
-            .with_single_cert(certificates(&pair)?, key)?;
+        let identity = Identity { cert: pair.clone(), key: pair };
+        let config = server_config(&identity, self.verifies_clients.then_some(Path::new(CA_FILE)))?;
         Ok(TlsAcceptor::from(Arc::new(config)))
     }
 }

@@ -1,10 +1,11 @@
-//! TLS clients for the node's own components.
+//! TLS clients and servers for the node's own components.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
-use rustls::{ClientConfig, RootCertStore};
+use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use rustls_pki_types::pem::{self, PemObject};
 use rustls_pki_types::{CertificateDer, InvalidDnsNameError, PrivateKeyDer, ServerName};
 use tokio_rustls::TlsConnector;
@@ -31,9 +32,11 @@ pub enum TlsError {
     },
     #[error("failed to set up TLS")]
     Setup(#[source] rustls::Error),
+    #[error("failed to set up the verification of clients")]
+    Verifier(#[source] VerifierBuilderError),
 }
 
-/// The files of a client certificate and its key.
+/// The files of a certificate and its key.
 #[derive(Debug, Clone)]
 pub struct Identity {
     pub cert: PathBuf,
@@ -87,12 +90,31 @@ pub(crate) fn client_config(ca: &Path, identity: Option<&Identity>) -> Result<Cl
     let Some(Identity { cert, key }) = identity else {
         return Ok(builder.with_no_client_auth());
     };
-    let private =
-        PrivateKeyDer::from_pem_file(key).map_err(|source| TlsError::Read { path: key.clone(), source })?;
-    builder.with_client_auth_cert(certificates(cert)?, private).map_err(TlsError::Setup)
+    builder.with_client_auth_cert(certificates(cert)?, private_key(key)?).map_err(TlsError::Setup)
 }
 
-pub(crate) fn roots(ca: &Path) -> Result<RootCertStore, TlsError> {
+/// Reads a server's certificate. With `client_ca`, clients need a certificate of that CA.
+pub(crate) fn server_config(identity: &Identity, client_ca: Option<&Path>) -> Result<ServerConfig, TlsError> {
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let verifier = match client_ca {
+        Some(ca) => WebPkiClientVerifier::builder_with_provider(Arc::new(roots(ca)?), Arc::clone(&provider))
+            .build()
+            .map_err(TlsError::Verifier)?,
+        None => WebPkiClientVerifier::no_client_auth(),
+    };
+    ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(TlsError::Setup)?
+        .with_client_cert_verifier(verifier)
+        .with_single_cert(certificates(&identity.cert)?, private_key(&identity.key)?)
+        .map_err(TlsError::Setup)
+}
+
+fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
+    PrivateKeyDer::from_pem_file(path).map_err(|source| TlsError::Read { path: path.to_owned(), source })
+}
+
+fn roots(ca: &Path) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(ca)? {
         roots.add(certificate).map_err(|source| TlsError::Ca { path: ca.to_owned(), source })?;
