@@ -214,7 +214,7 @@ impl Client {
     }
 }
 
-async fn connect(
+pub(super) async fn connect(
     address: SocketAddr,
     server_name: String,
     ca: PathBuf,

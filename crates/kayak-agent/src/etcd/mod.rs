@@ -8,6 +8,7 @@ pub(crate) mod join;
 mod maintenance;
 mod members;
 mod monitor;
+mod proxy;
 mod quota;
 mod recovery;
 mod remote;

@@ -3,6 +3,7 @@
 //! They need the etcd that `kayak bundle build` leaves in the cache; run them with `--ignored`.
 
 mod maintenance;
+mod proxy;
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -20,12 +20,9 @@ use kayak_core::ports::ETCD_CLIENT_PORT;
 use kayak_cri::v1::{Container, RemoveContainerRequest, StopContainerRequest};
 use kayak_cri::{CONTAINER_NAME, POD_NAME};
 use kube::api::{Api, DeleteParams};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpSocket, TcpStream};
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Client, LocalMember};
+use super::{Client, LocalMember, proxy};
 use crate::cluster::{self, ApiError, ClusterError};
 use crate::raw::Raw;
 use crate::runtime::{self, RuntimeError};
@@ -45,10 +42,6 @@ const STOP_SECONDS_ALONE: i64 = 1;
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(200);
-/// A connection without traffic for this time has no request under way. It is no multiple of the usual intervals of clients.
-const PAUSE: Duration = Duration::from_millis(700);
-/// After this many milliseconds without an acknowledgement, the other member's machine counts as dead.
-const DEAD_AFTER: u32 = 2000;
 const SUBJECT: &str = "restart of etcd";
 
 #[derive(Debug, thiserror::Error)]
@@ -198,53 +191,9 @@ impl LocalMember {
     }
 
     async fn forward_clients(&self, others: &[SocketAddr]) -> Infallible {
-        if let Err(error) = self.listen(others).await {
-            tracing::warn!("the API server has to wait for its own etcd member: {error}");
-        }
+        let Err(error) =
+            async { proxy::serve(proxy::bind(self.address)?, others, &self.credentials).await }.await;
+        tracing::warn!("the API server has to wait for its own etcd member: {error}");
         std::future::pending().await
-    }
-
-    /// Shares the member's loopback port, and forwards connections to the other members.
-    async fn listen(&self, others: &[SocketAddr]) -> io::Result<()> {
-        let socket = TcpSocket::new_v4()?;
-        socket.set_reuseport(true)?;
-        socket.bind(self.address)?;
-        let (listener, listening) = (socket.listen(1024)?, watch::Sender::new(()));
-        loop {
-            let forwarded = forward(listener.accept().await?.0, others.to_vec(), listening.subscribe());
-            tokio::spawn(async {
-                forwarded.await.inspect_err(|error| tracing::debug!("a connection to etcd ended: {error}"))
-            });
-        }
-    }
-}
-
-/// Relays a connection to the first member that accepts it. Once the listener is gone, the connection ends at its next [`PAUSE`].
-/// The client then connects to its own member again.
-async fn forward(
-    mut client: TcpStream,
-    members: Vec<SocketAddr>,
-    listening: watch::Receiver<()>,
-) -> io::Result<()> {
-    let attempts = members.iter().map(|member| Box::pin(TcpStream::connect(member)));
-    let (mut server, _) = timeout(REQUEST_TIMEOUT, futures::future::select_ok(attempts)).await??;
-    client.set_nodelay(true)?;
-    server.set_nodelay(true)?;
-    rustix::net::sockopt::set_tcp_user_timeout(&server, DEAD_AFTER)?;
-    let (mut request, mut response) = ([0; 4 << 10], [0; 4 << 10]);
-    loop {
-        tokio::select! {
-            count = client.read(&mut request) => match count? {
-                0 => return Ok(()),
-                count => server.write_all(&request[..count]).await?,
-            },
-            count = server.read(&mut response) => match count? {
-                0 => return Ok(()),
-                count => client.write_all(&response[..count]).await?,
-            },
-            () = sleep(PAUSE) => if listening.has_changed().is_err() {
-                return Ok(());
-            },
-        }
     }
 }
