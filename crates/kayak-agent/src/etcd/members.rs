@@ -151,8 +151,8 @@ impl Members {
         self.defragment(|_| true).await
     }
 
-    /// Defragments one member at a time, while all are healthy: a member does not answer meanwhile. The leader comes last,
-    /// and passes leadership on before.
+    /// Defragments one member at a time, while all are healthy: a member does not answer meanwhile. The leader comes last.
+    /// It keeps leading: Raft does not wait for the database, whereas etcd drops writes while leadership moves.
     pub(super) async fn defragment(
         &self,
         is_needed: fn(&StatusResponse) -> bool,
@@ -166,9 +166,6 @@ impl Members {
             let Some(Healthy { node, client, status }) = members.iter().find(is_next) else {
                 return Ok(done);
             };
-            if status.is_leader() && members.len() > 1 {
-                client.move_leader(members[0].status.id()).await?;
-            }
             client.defragment().await?;
             let [bytes_before, bytes_after] =
                 [status.db_size, client.status().await?.db_size].map(i64::cast_unsigned);

@@ -28,6 +28,8 @@ pub enum EtcdCommand {
     /// One member pauses at a time, the leader last. The agents do it by themselves when half of a database is free.
     Defrag,
     /// Make another member the leader
+    ///
+    /// etcd drops the writes that arrive during the transfer; their clients get an error.
     MoveLeader {
         /// The node of the new leader; by default any
         node: Option<String>,

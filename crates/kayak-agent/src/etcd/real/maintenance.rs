@@ -52,10 +52,10 @@ async fn leader_defragments_all_members_when_it_is_worthwhile_and_all_are_health
         client.put("key", vec![0; 1 << 20]).await.unwrap();
     }
     let mut maintenance = Maintenance::default();
+    // Nothing is free. After a defragmentation here, the rounds below would rest.
     for _ in 0..2 {
         maintenance.round(&first).await.unwrap();
     }
-    assert!(client.status().await.unwrap().is_leader(), "nothing is free, so nothing is done");
 
     client.compact(client.status().await.unwrap().revision()).await.unwrap();
     nodes[2].kill().await;
@@ -65,7 +65,7 @@ async fn leader_defragments_all_members_when_it_is_worthwhile_and_all_are_health
     assert_eq!(large(&nodes).await, [true; 3]);
     maintenance.round(&first).await.unwrap();
     assert_eq!(large(&nodes).await, [false; 3]);
-    assert!(!client.status().await.unwrap().is_leader());
+    assert!(client.status().await.unwrap().is_leader(), "etcd drops writes while leadership moves");
 
     members.move_leader(Some(&nodes[1].options.name)).await.unwrap();
     assert_eq!(members.compact_and_defragment().await.unwrap()[2].node, nodes[1].options.name);
