@@ -10,7 +10,7 @@ UP_FLAGS     ?=
 BENCH_RUNS   ?= 5
 BENCH_FLAGS  ?=
 # What `make soak` runs, one after another. Each part takes at most 45 minutes.
-PART         ?= simulator rounds alone one-node own-cluster six-nodes applications drills six-node-drills backup upgrades conformance
+PART         ?= simulator rounds alone one-node own-cluster machines six-nodes applications drills six-node-drills backup upgrades conformance
 SOAK_ROUNDS  ?= 20
 SOAK_FLAGS   ?=
 # How often `make soak` injects each fault.
@@ -66,7 +66,7 @@ soak-settings: bundle ## Only the scenarios that change settings
 soak-rounds: bundle ## Create and remove clusters, and kill kayak in between
 	$(CARGO_TARGET)/kayak-bench soak --kayak $(KAYAK) --rounds $(SOAK_ROUNDS) $(SOAK_FLAGS)
 
-soak-alone soak-one-node soak-own-cluster soak-six-nodes soak-applications soak-backup soak-upgrades soak-conformance: soak-%: bundle ## All scenarios of a stage, some for longer
+soak-alone soak-one-node soak-own-cluster soak-machines soak-six-nodes soak-applications soak-backup soak-upgrades soak-conformance: soak-%: bundle ## All scenarios of a stage, some for longer
 	KAYAK_SOAK=1 $(CARGO_TARGET)/kayak-bench soak --kayak $(KAYAK) --rounds 0 --part $* $(SOAK_FLAGS) \
 		-- $(CARGO_TEST) --test e2e -- '[$*]'
 
@@ -93,7 +93,7 @@ release: deps-release build ## The files of a release, in dist/
 		BUNDLE_REPOSITORY=$(BUNDLE_REPOSITORY) scripts/release
 
 target/docker-registry: | deps
-	scripts/unpack-registry $@
+	scripts/unpack-program docker-registry docker-registry $@
 
 deps: ## Install missing Debian packages
 	scripts/install-deps

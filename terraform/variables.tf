@@ -11,7 +11,7 @@ variable "config" {
 }
 
 variable "command" {
-  description = "Program and arguments that run kayak as root on the cluster's machine."
+  description = "Program and arguments that run kayak; as root, unless the configuration has `machines` or `driver`."
   type        = list(string)
   default     = ["kayak"]
 }

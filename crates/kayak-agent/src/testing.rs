@@ -38,6 +38,7 @@ pub(crate) fn acceptor(authority: &Authority, name: &str) -> TlsAcceptor {
 pub(crate) fn node_config() -> NodeConfig {
     NodeConfig {
         services: kayak_core::services::Mode::Nodes,
+        publishes_with_others: false,
         metrics: false,
         cluster: "test".into(),
         name: "cp-1".into(),

@@ -2,7 +2,7 @@
 
 #![expect(deprecated, reason = "X25519: post-quantum public keys have 2000 characters, and need `age` 1.3")]
 
-use std::io::{BufReader, Read};
+use std::io::{BufReader, Read, Write as _};
 
 use age::secrecy::ExposeSecret as _;
 use age::{DecryptError, Decryptor, Encryptor, Identity, IdentityFile, pq, scrypt, x25519};
@@ -39,6 +39,13 @@ impl Recipients {
         Ok(recipients)
     }
 
+    /// Encrypts a small file.
+    pub fn encrypt(&self, content: &[u8]) -> Result<Vec<u8>, BackupError> {
+        let mut writer = self.encryptor()?.wrap_output(Vec::new())?;
+        writer.write_all(content)?;
+        Ok(writer.finish()?)
+    }
+
     pub(crate) fn encryptor(&self) -> Result<Encryptor, BackupError> {
         Ok(Encryptor::with_recipients(self.0.iter().map(AsRef::as_ref))?)
     }
@@ -65,7 +72,7 @@ impl<R: Read> Encrypted<R> {
     }
 
     /// `secret` is the passphrase, or the text of an identity file.
-    pub(crate) fn decrypt(self, secret: &Secret) -> Result<impl Read, BackupError> {
+    pub fn decrypt(self, secret: &Secret) -> Result<impl Read, BackupError> {
         let identities: Vec<Box<dyn Identity + Send + Sync>> = if self.has_passphrase() {
             let mut identity = scrypt::Identity::new(secret.expose().into());
             identity.set_max_work_factor(WORK_FACTOR + 2);

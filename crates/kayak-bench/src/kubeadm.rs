@@ -79,6 +79,7 @@ impl Kubeadm {
         let network = ClusterNetwork::Bridge { range: NODES.into(), gateway: GATEWAY.into(), second: None };
         let spec = ClusterSpec {
             publish: Vec::new(),
+            tunnel: None,
             name: self.name.into(),
             image: self.image("node")?.to_owned(),
             network,

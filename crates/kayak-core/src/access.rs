@@ -8,7 +8,7 @@ use crate::join::{self, Reserved};
 use crate::names::{
     ADMINS_GROUP, AGENTS_GROUP, CLUSTER_CONFIG_KEY, CLUSTER_CONFIG_MAP, CONTROLLER_AGENTS_GROUP,
     CONTROLLER_LABEL, CONTROLLERS_CONFIG_MAP, INVITATION_CONFIG_MAP, JOINED_CONFIG_MAP, LEADER_ELECTED,
-    NODES_CONFIG_MAP, RESERVED_KEY, SHARED_SECRETS_CONFIG_MAP, VIP_LEASE, WORKER_LABEL,
+    MACHINE_LABEL, NODES_CONFIG_MAP, RESERVED_KEY, SHARED_SECRETS_CONFIG_MAP, VIP_LEASE, WORKER_LABEL,
 };
 use crate::object::{
     Object, ObjectId, cluster_role, cluster_role_binding, config_map, group, object, role_with_binding,
@@ -154,6 +154,9 @@ fn node_object(cluster: &Cluster, node: &Node) -> Object {
     if node.role == Role::Controller {
         let label = &cluster.config.controller_label;
         value["metadata"]["labels"][&label.name] = json!(label.value);
+    }
+    if let Some(machine) = cluster.machine_of(&node.name) {
+        value["metadata"]["labels"][MACHINE_LABEL] = json!(machine.name);
     }
     let settings = cluster.settings(node);
     for (name, label) in settings.iter().flat_map(|settings| &settings.labels) {

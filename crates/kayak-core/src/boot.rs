@@ -19,6 +19,15 @@ pub struct Boot {
     pub state: Utf8PathBuf,
     /// `KAYAK_CACHE_DIR`.
     pub cache: Utf8PathBuf,
+    /// Whether this is one of the cluster's `machines`. It starts and stops its own nodes only.
+    pub is_one_of_machines: bool,
+}
+
+impl Boot {
+    /// The arguments before `resume` and `stop`.
+    fn arguments(&self) -> String {
+        format!("--cluster {}{}", self.cluster, if self.is_one_of_machines { " machine" } else { "" })
+    }
 }
 
 /// More than the driver's timeout for stopping a node.
@@ -73,7 +82,7 @@ impl Init {
 }
 
 fn unit(boot: &Boot) -> String {
-    let Boot { cluster, program, state, cache } = boot;
+    let (Boot { cluster, program, state, cache, .. }, arguments) = (boot, boot.arguments());
     let program = quoted(program.as_str());
     let state_variable = quoted(&format!("KAYAK_STATE_DIR={state}"));
     let cache_variable = quoted(&format!("KAYAK_CACHE_DIR={cache}"));
@@ -95,8 +104,8 @@ fn unit(boot: &Boot) -> String {
          RestartSec=10\n\
          RemainAfterExit=yes\n\
          Environment={state_variable} {cache_variable}\n\
-         ExecStart={program} --cluster {cluster} resume\n\
-         ExecStop={program} --cluster {cluster} stop\n\
+         ExecStart={program} {arguments} resume\n\
+         ExecStop={program} {arguments} stop\n\
          TimeoutStartSec={START_SECONDS}\n\
          TimeoutStopSec={STOP_SECONDS}\n\
          \n\
@@ -112,7 +121,7 @@ fn quoted(word: &str) -> String {
 }
 
 fn script(boot: &Boot) -> String {
-    let Boot { cluster, program, state, cache } = boot;
+    let (Boot { cluster, program, state, cache, .. }, arguments) = (boot, boot.arguments());
     let [program, state, cache] = [program, state, cache].map(|path| single_quoted(path.as_str()));
     format!(
         "#!/sbin/openrc-run\n\
@@ -128,20 +137,20 @@ fn script(boot: &Boot) -> String {
          \n\
          start() {{\n\
          \x20 ebegin \"Starting kayak cluster {cluster}\"\n\
-         \x20 {program} --cluster {cluster} resume\n\
+         \x20 {program} {arguments} resume\n\
          \x20 eend $?\n\
          }}\n\
          \n\
          stop() {{\n\
          \x20 ebegin \"Stopping kayak cluster {cluster}\"\n\
-         \x20 {program} --cluster {cluster} stop\n\
+         \x20 {program} {arguments} stop\n\
          \x20 eend $?\n\
          }}\n"
     )
 }
 
 /// Quotes a word for a shell.
-fn single_quoted(word: &str) -> String {
+pub fn single_quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
@@ -155,6 +164,7 @@ mod tests {
             program: format!("{state}/home/bin/kayak").into(),
             state: state.into(),
             cache: "/root/.cache/kayak".into(),
+            is_one_of_machines: false,
         }
     }
 

@@ -12,11 +12,13 @@ use crate::ports::{API_PORT, AT_ADDRESS, LOCAL_API_PORT, NODE_PORTS};
 mod images;
 mod machine;
 mod nodes;
+mod placement;
 
 pub use crate::config::Role;
 pub use images::Images;
 pub use machine::{InterfaceAddress, MachineFacts, NODE_CA_BUNDLE, ResolveError};
 pub use nodes::Node;
+pub use placement::{Placement, PlacementError, place, with_stale};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
@@ -24,8 +26,11 @@ pub struct Cluster {
     /// The text of `cluster.yaml`, with comments.
     pub source: String,
     pub images: Images,
-    /// The nodes of this machine, controllers first.
+    /// The nodes of this machine or of all `machines`, controllers first.
     pub nodes: Vec<Node>,
+    /// The configured `machines`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub machines: Vec<Placement>,
     /// Set if this machine has joined another machine's cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub joined: Option<Joined>,
@@ -99,13 +104,30 @@ impl Cluster {
         if config.pki.trust_machine && ca_bundle.is_none() {
             return Err(ResolveError::NoCaBundle);
         }
-        let (nodes, images) = (nodes::nodes(&config, machine)?, images.used_by(&config));
-        Ok(Self { config, source: source.into(), images, nodes, joined: None, nameservers, ca_bundle })
+        let (machines, images) = (place(&config.machines, &machine.placements), images.used_by(&config));
+        let nodes = if machines.is_empty() {
+            nodes::nodes(&config, machine)?
+        } else {
+            placement::nodes(&config, &machines)?
+        };
+        Ok(Self {
+            config,
+            source: source.into(),
+            images,
+            nodes,
+            machines,
+            joined: None,
+            nameservers,
+            ca_bundle,
+        })
     }
 
     /// Returns the cluster with other addresses for nodes whose addresses the machine has lost.
     pub fn at_current_addresses(&self, machine: &MachineFacts) -> Result<Self, ResolveError> {
         let mut cluster = self.clone();
+        if !self.machines.is_empty() {
+            return Ok(cluster);
+        }
         let is_here = |address| machine.interfaces.values().flatten().any(|own| own.net.addr() == address);
         for (node, now) in cluster.nodes.iter_mut().zip(nodes::nodes(&self.config, machine)?) {
             if !node.addresses().all(is_here) {
@@ -174,9 +196,24 @@ impl Cluster {
         self.config.nodes.iter().find(|settings| settings.name == node.name)
     }
 
-    /// The nodes' ranges, the primary family's first, each with the machine's address on the bridge.
-    pub fn gateways(&self) -> ((IpNet, IpAddr), Option<(IpNet, IpAddr)>) {
-        let with_gateway = |range| (range, host(range, 1));
+    /// Returns the machine of a node, if the cluster has `machines`.
+    pub fn machine_of(&self, node: &str) -> Option<&Placement> {
+        self.machines.iter().find(|machine| machine.nodes.iter().any(|own| own == node))
+    }
+
+    /// Returns the part of the cluster that is on one of its `machines`.
+    #[must_use]
+    pub fn on(&self, machine: &Placement) -> Self {
+        let mut part = self.clone();
+        part.nodes.retain(|node| machine.nodes.contains(&node.name));
+        part.config.nodes.retain(|node| machine.nodes.contains(&node.name));
+        part.config.backup.directory.take_if(|_| !machine.has_controller());
+        part
+    }
+
+    /// The nodes' ranges, the primary family's first, each with the address of a machine on its bridge.
+    pub fn gateways(&self, machine: Option<&Placement>) -> ((IpNet, IpAddr), Option<(IpNet, IpAddr)>) {
+        let with_gateway = |range| (range, machine.map_or_else(|| host(range, 1), |it| it.gateway(range)));
         let nodes = self.config.network.nodes;
         (with_gateway(nodes.first), nodes.second.map(with_gateway))
     }
@@ -201,12 +238,11 @@ impl Cluster {
 
     /// The API's URL for clients outside the nodes.
     pub fn api_url(&self) -> String {
-        let api = &self.config.api;
-        let first = || self.all_controllers().next().map_or(Ipv4Addr::LOCALHOST.into(), |n| n.address);
-        match &api.name {
-            Some(name) => format!("https://{name}:{API_PORT}"),
-            None => format!("https://{}", SocketAddr::new(api.vip.unwrap_or_else(first), API_PORT)),
-        }
+        let first = self.all_controllers().next().map_or(Ipv4Addr::LOCALHOST.into(), |n| n.address);
+        self.config
+            .api
+            .shared_url()
+            .unwrap_or_else(|| format!("https://{}", SocketAddr::new(first, API_PORT)))
     }
 
     /// The API's URL on a node's own network.

@@ -3,12 +3,13 @@
 //! The doc comments of the settings are user documentation: `docs/configuration.md`, the JSON schema and
 //! `kayak config init` are generated from them.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, SocketAddr};
 
 use camino::Utf8PathBuf;
-use ipnet::Ipv4Net;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use crate::ports::API_PORT;
 
 mod add_ons;
 mod annotated;
@@ -23,6 +24,8 @@ mod explain;
 mod finding;
 mod label;
 mod load_balancer;
+mod machines;
+mod network;
 mod nodes;
 mod numbering;
 mod owned;
@@ -51,6 +54,8 @@ use document::Document;
 pub use finding::{ConfigError, Finding, Place};
 pub use label::{ControllerLabel, is_dns_label, label};
 pub use load_balancer::LoadBalancerSettings;
+pub use machines::{Connect, DriverName, MachineSettings, published_port};
+pub use network::{Network, NetworkBackend, NetworkMode, NetworkProvider};
 pub use nodes::{MountSettings, NodeSettings, Taint, TaintEffect};
 pub(crate) use numbering::host;
 pub use numbering::{MAX_CONTROLLERS, Role};
@@ -80,6 +85,12 @@ pub struct Config {
     pub controllers: u32,
     /// Number of worker nodes. With at least one worker, control-plane nodes run only the control plane.
     pub workers: u32,
+    /// What runs the nodes of a cluster without `machines`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub driver: DriverName,
+    /// The machines that run the nodes, instead of this one. Each has its own `controllers` and `workers`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub machines: Vec<MachineSettings>,
     /// Lets nodes on other machines join with a token from `kayak token create`. Needs `network.mode: host`.
     pub join: bool,
     /// Label of control-plane nodes, `NAME` or `NAME=VALUE`, such as `master=true`. Nodes that kayak creates also
@@ -146,78 +157,6 @@ pub enum PodSecurity {
     Restricted,
 }
 
-/// Network of nodes, pods and Services. The address ranges must not overlap.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub struct Network {
-    /// Network of the nodes.
-    pub mode: NetworkMode,
-    /// Network interface of this machine, such as `tun0` of a VPN. The cluster is reachable only at its address.
-    /// Required with `mode: host`, not allowed with `mode: bridge`.
-    pub interface: Option<String>,
-    /// Lets pods and nodes connect to addresses outside the cluster. The machine masquerades their traffic.
-    pub egress: bool,
-    /// CIDR for nodes. Its first address belongs to the machine's bridge. Unused with `mode: host`.
-    pub nodes: Ranges,
-    /// CIDR for pods. Each node gets a /24 of it, or a /64 of an IPv6 range.
-    pub pods: Ranges,
-    /// CIDR for the virtual addresses of Services.
-    pub services: Ranges,
-    /// Pod network that kayak installs.
-    pub provider: NetworkProvider,
-    /// How flannel sends packets of pods from node to node.
-    pub backend: NetworkBackend,
-    /// DNS domain of the cluster.
-    pub domain: String,
-    /// DNS servers for names outside the cluster. Default: those of the machine, at each start.
-    #[schemars(example = serde_json::json!(["192.0.2.53"]))]
-    pub nameservers: Option<Vec<IpAddr>>,
-    /// HTTP proxy through which nodes pull images.
-    #[serde(skip_serializing_if = "is_default")]
-    pub proxy: ProxyServer,
-    /// Services of the type `LoadBalancer`.
-    #[serde(skip_serializing_if = "is_default")]
-    pub load_balancer: LoadBalancerSettings,
-    /// Interfaces of this machine, such as `eth0`, whose addresses forward the ports of LoadBalancer Services into the
-    /// cluster. Only with `mode: bridge`.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub publish: Vec<String>,
-}
-
-/// Network of the nodes.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum NetworkMode {
-    /// Each node has its own address on a bridge that only this machine can reach.
-    #[default]
-    Bridge,
-    /// The node shares the network of the machine and is reachable at the address of `interface`.
-    Host,
-}
-
-/// Pod network that kayak installs.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum NetworkProvider {
-    /// flannel, with the CNI plugins of the node image.
-    #[default]
-    Flannel,
-    /// No pod network: install your own. Nodes become Ready when its CNI configuration is in /etc/cni/net.d. kayak
-    /// waits neither for that nor for pods that need it.
-    None,
-}
-
-/// How flannel sends packets of pods from node to node.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum NetworkBackend {
-    /// Encapsulated in UDP. Works in every network.
-    #[default]
-    Vxlan,
-    /// Unchanged, by one route per node. Faster, but all nodes must be on one link.
-    HostGw,
-}
-
 /// How clients reach the API server.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
@@ -275,6 +214,8 @@ impl Default for Config {
             kubernetes: None,
             controllers: 1,
             workers: 0,
+            driver: DriverName::default(),
+            machines: Vec::new(),
             join: false,
             controller_label: ControllerLabel::default(),
             network: Network::default(),
@@ -293,27 +234,6 @@ impl Default for Config {
     }
 }
 
-impl Default for Network {
-    fn default() -> Self {
-        let range = |a, b, prefix| Ranges::one(Ipv4Net::new_assert(Ipv4Addr::new(10, a, b, 0), prefix));
-        Self {
-            mode: NetworkMode::Bridge,
-            interface: None,
-            egress: true,
-            nodes: range(254, 0, 24),
-            pods: range(244, 0, 16),
-            services: range(96, 0, 16),
-            provider: NetworkProvider::default(),
-            backend: NetworkBackend::default(),
-            domain: "cluster.local".into(),
-            nameservers: None,
-            proxy: ProxyServer::default(),
-            load_balancer: LoadBalancerSettings::default(),
-            publish: Vec::new(),
-        }
-    }
-}
-
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
@@ -325,7 +245,10 @@ impl Config {
         let of_nodes = nodes.flat_map(|(at, node)| {
             node.machine_paths().map(move |(path, field)| (path, format!("nodes[{at}].{field}")))
         });
-        of_nodes.chain(self.storage.path.iter().map(|path| (path, "storage.path".into())))
+        // On this machine, nodes start without the directory for backups.
+        let backups = self.backup.directory.iter().filter(|_| !self.machines.is_empty());
+        let backups = backups.map(|path| (path, "backup.directory".into()));
+        of_nodes.chain(self.storage.path.iter().map(|path| (path, "storage.path".into()))).chain(backups)
     }
 
     /// Parses and validates the text of a `cluster.yaml`. The error lists all findings.
@@ -336,7 +259,7 @@ impl Config {
         let mut document = Document::parse(text).map_err(|finding| refused(vec![finding]))?;
         let mut findings = Vec::new();
         // serde stops at the first error: remove that value and deserialize the rest, until nothing is left to report.
-        let config = loop {
+        let mut config = loop {
             match serde_path_to_error::deserialize(document.to_json(schema)) {
                 Ok(config) => break config,
                 Err(error) => {
@@ -348,7 +271,7 @@ impl Config {
         };
         // The defaults in place of removed values are not the user's: do not report problems with them.
         let all_read = findings.is_empty();
-        let problems = check::problems(&config).into_iter();
+        let problems = machines::expand(&mut config, &document).into_iter().chain(check::problems(&config));
         let problems = problems
             .filter(|problem| all_read || problem.paths.iter().all(|path| document.value(path).is_some()));
         findings.extend(problems.map(|problem| explain::problem(problem, Some(&document))));
@@ -364,10 +287,11 @@ impl Config {
     }
 }
 
-impl Network {
-    /// Whether pods have addresses of this address' family.
-    pub fn has_family_of(&self, address: IpAddr) -> bool {
-        self.pods.all().any(|range| range.addr().is_ipv4() == address.is_ipv4())
+impl Api {
+    /// Returns the URL that is not that of one controller, if there is one.
+    pub fn shared_url(&self) -> Option<String> {
+        let of_name = self.name.as_ref().map(|name| format!("https://{name}:{API_PORT}"));
+        of_name.or_else(|| Some(format!("https://{}", SocketAddr::new(self.vip?, API_PORT))))
     }
 }
 

@@ -187,6 +187,7 @@ fn config(cluster: &Cluster, node: &Node) -> NodeConfig {
         candidate: control::candidate(cluster),
         joined: cluster.joined.is_some(),
         services: crate::services::Mode::of(&cluster.config.network),
+        publishes_with_others: cluster.machines.len() > 1 && !cluster.config.network.publish.is_empty(),
         metrics: cluster.config.metrics.prometheus_namespace.is_some(),
     }
 }

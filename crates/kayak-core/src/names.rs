@@ -33,6 +33,8 @@ pub const LEADER_ELECTED: [&str; 2] = [KUBE_CONTROLLER_MANAGER, KUBE_SCHEDULER];
 pub const CONTROLLER_LABEL: &str = "node-role.kubernetes.io/control-plane";
 /// The label of all other nodes, for `kubectl get nodes`.
 pub const WORKER_LABEL: &str = "node-role.kubernetes.io/worker";
+/// The name of a node's machine, in clusters with `machines`.
+pub const MACHINE_LABEL: &str = "kayak.internal/machine";
 
 /// The prefix of the temporary control plane's pods and manifests.
 pub const TEMPORARY_PREFIX: &str = "temporary-";

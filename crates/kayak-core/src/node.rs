@@ -70,6 +70,9 @@ pub struct NodeConfig {
     /// The addresses of LoadBalancer Services.
     #[serde(default, skip_serializing_if = "crate::config::is_default")]
     pub services: services::Mode,
+    /// Whether other machines publish Services, too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub publishes_with_others: bool,
     /// Whether the agent serves metrics.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub metrics: bool,

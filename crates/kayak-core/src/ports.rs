@@ -21,6 +21,8 @@ pub const KUBELET_PORT: u16 = 10250;
 pub(crate) const KUBELET_HEALTH_PORT: u16 = 10248;
 pub const PROXY_HEALTH_PORT: u16 = 10256;
 pub const PROXY_METRICS_PORT: u16 = 10249;
+/// The tunnel between `machines`, with UDP at their own addresses. flannel's is 8472.
+pub const MACHINES_PORT: u16 = 8473;
 /// First and last NodePort, by default of the API server.
 pub const NODE_PORTS: (u16, u16) = (30000, 32767);
 

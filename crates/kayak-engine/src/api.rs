@@ -3,12 +3,14 @@
 mod conflict;
 mod context;
 mod preview;
+mod redirect;
 mod service_address;
 mod settle;
 mod taints;
 
-pub use context::detour;
 pub use preview::{preview, preview_one};
+pub use redirect::kubectl_flags;
+pub(crate) use redirect::redirect;
 
 use std::time::Duration;
 
@@ -122,6 +124,11 @@ pub(crate) async fn connect(
     let options = KubeConfigOptions { context, ..KubeConfigOptions::default() };
     let config = kube::Config::from_custom_kubeconfig(kubeconfig, &options).await;
     let mut config = config.map_err(ApiError::Kubeconfig)?;
+    if let Some(url) =
+        redirect::of(&config.cluster_url.to_string()).and_then(|it| format!("https://{it}").parse().ok())
+    {
+        config.cluster_url = url;
+    }
     // The user's proxy does not reach the machine's own nodes.
     config.proxy_url = None;
     config.connect_timeout = Some(Duration::from_secs(5));

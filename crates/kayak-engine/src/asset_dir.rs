@@ -214,7 +214,7 @@ fn read_texts(dir: &Utf8Path) -> Result<BTreeMap<String, String>, AssetDirError>
     Ok(texts.collect())
 }
 
-fn read_files(dir: &Utf8Path) -> io::Result<BTreeMap<String, Content>> {
+pub(crate) fn read_files(dir: &Utf8Path) -> io::Result<BTreeMap<String, Content>> {
     let mut files = BTreeMap::new();
     let mut pending = vec![dir.to_owned()];
     while let Some(current) = pending.pop() {

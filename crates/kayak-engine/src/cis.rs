@@ -17,6 +17,7 @@ use crate::api::{self, ApiError};
 use crate::asset_dir;
 use crate::audit::{self, AuditError};
 use crate::driver::Driver;
+use crate::preflight::is_root;
 
 const KINDS: [(&str, &str); 9] = [
     ("v1", "Namespace"),
@@ -84,7 +85,10 @@ fn files(directory: &Utf8Path) -> Result<Vec<FileFact>, CisError> {
     let fact = |entry: io::Result<fs_err::DirEntry>| {
         let path = entry?.path();
         let found = fs_err::metadata(&path)?;
-        Ok(FileFact::new(&path.to_string_lossy(), found.mode(), found.uid(), found.gid()))
+        // The administrator of a cluster with `machines` need not be root.
+        let is_own = !is_root() && found.uid() == rustix::process::geteuid().as_raw();
+        let (user, group) = if is_own { (0, 0) } else { (found.uid(), found.gid()) };
+        Ok(FileFact::new(&path.to_string_lossy(), found.mode(), user, group))
     };
     fs_err::read_dir(directory)?.map(fact).collect()
 }

@@ -20,7 +20,7 @@ use kayak_core::pods::{PodRow, State};
 
 use crate::agents::{Agents, Reported};
 use crate::api::{self, ApiError};
-use crate::driver::{ClusterNetwork, ClusterSpec, Driver, Mount, NodeId, NodeNetwork, NodeSpec};
+use crate::driver::{ClusterNetwork, ClusterSpec, Driver, Mount, NodeId, NodeNetwork, NodeSpec, Tunnel};
 use crate::failure;
 use crate::programs::OWN_DIGEST;
 
@@ -77,12 +77,10 @@ impl ClusterHandle {
         let settings = cluster.settings(node);
         let memory = settings.and_then(|settings| settings.memory.as_ref());
         // A lost disk for backups must not keep the cluster from starting.
-        let backups = cluster
-            .config
-            .backup
-            .directory
-            .clone()
-            .filter(|path| node.role == Role::Controller && path.is_dir());
+        let backups =
+            cluster.config.backup.directory.clone().filter(|path| {
+                node.role == Role::Controller && (!cluster.machines.is_empty() || path.is_dir())
+            });
         let network = match cluster.config.network.mode {
             NetworkMode::Host => NodeNetwork::Host,
             NetworkMode::Bridge => bridged(cluster, node),
@@ -217,11 +215,17 @@ pub fn cluster_spec(cluster: &Cluster) -> ClusterSpec {
         api_address: Some(cluster.api_node_ip()),
         egress: network.egress,
         publish: network.publish.clone(),
+        // The driver fills in each machine's part.
+        tunnel: (!cluster.machines.is_empty()).then(|| Tunnel {
+            port: network.machines_port(),
+            address: None,
+            peers: Vec::new(),
+        }),
     }
 }
 
 fn bridge(cluster: &Cluster) -> ClusterNetwork {
-    let ((range, gateway), second) = cluster.gateways();
+    let ((range, gateway), second) = cluster.gateways(None);
     ClusterNetwork::Bridge { range, gateway, second }
 }
 
@@ -229,7 +233,7 @@ fn bridged(cluster: &Cluster, node: &Node) -> NodeNetwork {
     let with_length = |(address, (range, gateway)): (IpAddr, (IpNet, IpAddr))| {
         (IpNet::new_assert(address, range.prefix_len()), gateway)
     };
-    let (first, second) = cluster.gateways();
+    let (first, second) = cluster.gateways(cluster.machine_of(&node.name));
     let (address, gateway) = with_length((node.address, first));
     let second = node.second_address.zip(second).map(with_length);
     NodeNetwork::Bridge { address, gateway, second }

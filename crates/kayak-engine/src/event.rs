@@ -9,22 +9,66 @@ use serde::Serialize;
 #[derive(Debug, Clone, Serialize)]
 #[serde(tag = "event", rename_all = "kebab-case")]
 pub enum Event {
-    PhaseStarted { phase: PhaseId },
-    PhaseDone { phase: PhaseId, seconds: f64 },
-    StepStarted { step: String },
-    StepDone { step: String, seconds: f64 },
-    Waiting { check: Check, reason: String },
-    Holds { check: Check, seconds: f64 },
-    LeftAlone { object: ObjectId, edits: Vec<Edit> },
-    Stale { object: ObjectId },
-    Skipped { skipped: Skipped },
+    PhaseStarted {
+        phase: PhaseId,
+    },
+    PhaseDone {
+        phase: PhaseId,
+        seconds: f64,
+    },
+    StepStarted {
+        step: String,
+    },
+    StepDone {
+        step: String,
+        seconds: f64,
+    },
+    Waiting {
+        check: Check,
+        reason: String,
+    },
+    Holds {
+        check: Check,
+        seconds: f64,
+    },
+    LeftAlone {
+        object: ObjectId,
+        edits: Vec<Edit>,
+    },
+    Stale {
+        object: ObjectId,
+    },
+    Skipped {
+        skipped: Skipped,
+    },
     RemovalSkipped,
-    ImagesPrepared { seconds: f64 },
-    Stopped { after: PhaseId },
-    Evicts { node: String, pod: String, loses: Option<String> },
-    Draining { node: String, reason: String },
-    WebhooksSuspended { configuration: String },
-    WebhooksResumed { configuration: String },
+    ImagesPrepared {
+        seconds: f64,
+    },
+    /// Bytes of the bundle.
+    Sending {
+        machine: String,
+        sent: u64,
+        total: u64,
+    },
+    Stopped {
+        after: PhaseId,
+    },
+    Evicts {
+        node: String,
+        pod: String,
+        loses: Option<String>,
+    },
+    Draining {
+        node: String,
+        reason: String,
+    },
+    WebhooksSuspended {
+        configuration: String,
+    },
+    WebhooksResumed {
+        configuration: String,
+    },
 }
 
 pub type Listener<'a> = &'a (dyn Fn(Event) + Sync);

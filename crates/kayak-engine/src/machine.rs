@@ -20,6 +20,7 @@ pub(crate) fn look() -> Result<MachineFacts, MachineError> {
         // Interfaces that are down are included: a VPN may come up later.
         interfaces: interfaces.into_iter().map(|interface| (interface.name, interface.addresses)).collect(),
         ca_bundle: ca_bundle(),
+        placements: Vec::new(),
     })
 }
 

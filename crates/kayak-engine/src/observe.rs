@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use camino::Utf8Path;
+use futures::future::try_join_all;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kayak_core::assets::{AssetsError, Content, is_seed};
 use kayak_core::chain::chain;
 use kayak_core::checkpoint::{COMPONENTS, CURRENT, RECORD};
-use kayak_core::cluster::Node;
+use kayak_core::cluster::{Node, Role};
 use kayak_core::format;
 use kayak_core::node::NodeConfig;
 use kayak_core::object::Object;
@@ -78,11 +79,17 @@ async fn stale_nodes(
     for node in cluster.driver.nodes(cluster.assets.cluster.name()).await? {
         if !desired.contains_key(&node) {
             let id = cluster.node_id(&node);
-            let joined = cluster.driver.get(&id, Utf8Path::new(ETCD_JOINED_FILE)).await?;
-            if cluster.driver.state(&id).await? != ContainerState::Running {
+            let is_controller = Role::of_node_name(&node) == Some(Role::Controller);
+            let (container, member) = match cluster.driver.state(&id).await {
+                // etcd still counts on the controller of a lost machine, or of one that has lost its disk.
+                Ok(ContainerState::Absent) => (ContainerState::Absent, is_controller),
+                Err(error) if error.is_unreachable() => (ContainerState::Stopped, is_controller),
+                found => (found?, cluster.driver.get(&id, Utf8Path::new(ETCD_JOINED_FILE)).await?.is_some()),
+            };
+            if container != ContainerState::Running {
                 down.insert(node.clone());
             }
-            stale.insert(node, joined.is_some());
+            stale.insert(node, member);
         }
     }
     Ok((stale, down))
@@ -138,8 +145,10 @@ async fn observe_node(
     let written = String::from_utf8_lossy(&written);
     let mut stale_files: Vec<_> =
         written.lines().filter(|path| !desired.contains_key(*path)).map(str::to_owned).collect();
-    for (path, content) in desired {
-        let stale = match (content, get(&path).await?) {
+    // All at once: the node may be on a distant machine.
+    let found = try_join_all(desired.keys().map(|path| get(path))).await?;
+    for ((path, content), found) in desired.into_iter().zip(found) {
+        let stale = match (content, found) {
             (_, None) => true,
             (_, Some(_)) if is_seed(&path) => needs_first,
             (Content::File(desired), Some(found)) => *desired != found,

@@ -81,7 +81,7 @@ pub enum ReconcileError {
     #[error(transparent)]
     Bundle(Cause),
     #[error(transparent)]
-    Images(DriverError),
+    Driver(DriverError),
     #[error(transparent)]
     Execute(#[from] ExecuteError),
 }
@@ -107,9 +107,16 @@ pub async fn reconcile(
         decision.require_same(recorded)?;
     }
     report_exceptions(&decision, named, report);
-    provide_images(cluster, &decision, options, report).await?;
+    let needs_bundle = provide_images(cluster, &decision, options, report).await?;
     let executor = Executor { cluster, directory, report, timeout };
-    for phase in &decision.plan.phases {
+    let (assets, others): (Vec<_>, Vec<_>) =
+        decision.plan.phases.iter().partition(|it| it.id == PhaseId::Assets);
+    for phase in assets {
+        executor.phase(phase).await?;
+    }
+    // Before any node depends on them.
+    cluster.driver.distribute(directory, needs_bundle, report).await.map_err(ReconcileError::Driver)?;
+    for phase in others {
         if let Some(last) = options.until.filter(|last| phase.id > *last) {
             report(Event::Stopped { after: last });
             return Ok(false);
@@ -216,13 +223,14 @@ fn report_exceptions(decision: &Decision, named: &Named, report: Listener<'_>) {
 }
 
 /// Prepares the images of nodes that are going to be created. The bundle is only required for new nodes, for nodes with
-/// another specification and for running nodes that lack images; others can start with the images that they have.
+/// another specification and for running nodes that lack images; others can start with the images that they have. Returns whether
+/// it is required.
 async fn provide_images(
     cluster: &ClusterHandle,
     decision: &Decision,
     options: &Options<'_>,
     report: Listener<'_>,
-) -> Result<(), ReconcileError> {
+) -> Result<bool, ReconcileError> {
     let created: Vec<_> = decision
         .steps()
         .filter_map(|step| match step {
@@ -233,14 +241,15 @@ async fn provide_images(
     let loads = decision.steps().any(|step| matches!(step, Step::LoadImages { .. }));
     let is_new = |node: &&NodeSeen| node.container == ContainerState::Absent || !node.outdated.is_empty();
     let updates = decision.observed.nodes.values().any(|node| node.update == Some(Update::All));
-    if loads || updates || created.iter().any(is_new) {
+    let needs_bundle = loads || updates || created.iter().any(is_new);
+    if needs_bundle {
         (options.build_bundle)().map_err(ReconcileError::Bundle)?;
     }
     if created.is_empty() {
-        return Ok(());
+        return Ok(needs_bundle);
     }
     let start = Instant::now();
-    cluster.driver.prepare_images().await.map_err(ReconcileError::Images)?;
+    cluster.driver.prepare_images().await.map_err(ReconcileError::Driver)?;
     report(Event::ImagesPrepared { seconds: start.elapsed().as_secs_f64() });
-    Ok(())
+    Ok(needs_bundle)
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use camino::Utf8Path;
 use kayak_core::access::configuration;
 use kayak_core::assets::CLUSTER_FILE;
+use kayak_core::cluster::Role;
 use kayak_core::names::CLUSTER_CONFIG_KEY;
 use kayak_core::object::{APPLIED, Object};
 use kayak_core::paths::CLUSTER_CONFIG;
@@ -14,7 +15,7 @@ use serde_json::Value;
 
 use crate::api::{self, ApiError};
 use crate::asset_dir::{self, AssetDirError};
-use crate::driver::{Driver, DriverError, NodeId};
+use crate::driver::{Driver, DriverError, reachable_nodes};
 
 /// The timeout of the API. The controllers' disks have the same configuration, unless it was edited in the cluster.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -47,12 +48,14 @@ pub async fn configuration_of(
     let kept = kept(assets)?;
     let mut on_disk = None;
     let mut running = false;
-    for name in driver.nodes(cluster).await.map_err(StoredError::Node)? {
-        let node = NodeId::new(cluster, &name);
-        let text = driver.get(&node, CLUSTER_CONFIG.into()).await.map_err(StoredError::Node)?;
-        let state = driver.state(&node).await.map_err(StoredError::Node)?;
+    for (node, state) in reachable_nodes(driver.as_ref(), cluster).await.map_err(StoredError::Node)? {
         running |= state == ContainerState::Running;
-        let place = || format!("the disk of `{name}`");
+        // A stolen worker could make itself a controller.
+        if Role::of_node_name(&node.name) == Some(Role::Worker) {
+            continue;
+        }
+        let text = driver.get(&node, CLUSTER_CONFIG.into()).await.map_err(StoredError::Node)?;
+        let place = || format!("the disk of `{}`", node.name);
         let found = text.and_then(|text| String::from_utf8(text).ok());
         on_disk = on_disk.or_else(|| found.map(|text| (text, place())));
     }

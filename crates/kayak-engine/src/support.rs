@@ -184,8 +184,11 @@ impl Sources {
 
     async fn kubectl(&self, arguments: &[&str]) -> Result<Vec<u8>, String> {
         let mut command = Command::new(&self.kubectl);
-        command.arg("--request-timeout=8s").args(arguments);
-        command.env("KUBECONFIG", asset_dir::kubeconfig(&self.assets));
+        let kubeconfig = asset_dir::kubeconfig(&self.assets);
+        // If the file cannot be read, kubectl reports it.
+        command
+            .args(crate::api::kubectl_flags(&std::fs::read_to_string(&kubeconfig).unwrap_or_default()).await);
+        command.arg("--request-timeout=8s").args(arguments).env("KUBECONFIG", kubeconfig);
         run(&mut command).await
     }
 }

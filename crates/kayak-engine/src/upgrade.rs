@@ -28,22 +28,19 @@ pub enum UpgradeError {
 pub async fn observe(cluster: &ClusterHandle) -> Result<Running, UpgradeError> {
     let (client, kubeconfig) = (cluster.client(), cluster.assets.kubeconfig());
     let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-    let (report, deprecated_apis, definitions, pods, machine) = tokio::join!(
+    let (report, deprecated_apis, definitions, pods, disk) = tokio::join!(
         Box::pin(status::report(cluster)),
         within("the API", TIMEOUT, Box::pin(deprecated_apis(&kubeconfig))),
         within("the API", TIMEOUT, list(client, definitions)),
         within("the API", TIMEOUT, list(client, "/api/v1/pods")),
-        cluster.driver.machine(&cluster.assets.cluster),
+        cluster.driver.disk(),
     );
     let report = report?;
     let format = match cluster.assets.files.get(CLUSTER_FILE) {
         Some(Content::File(json)) => format::version(json),
         Some(Content::Link(_)) | None => None,
     };
-    let disk = match machine.state {
-        Fact::Known(directory) => Fact::Known(directory.bytes),
-        Fact::Unknown(reason) => Fact::Unknown(reason),
-    };
+    let disk = disk.map_or_else(|error| Fact::Unknown(chain(&error)), Fact::Known);
     Ok(Running {
         versions: versions(&report),
         unhealthy: unhealthy(&report),

@@ -16,8 +16,8 @@ use crate::driver::{Driver, NodeSpec};
 
 /// Returns the directory of this machine that has a node's volumes.
 pub fn directory(driver: &dyn Driver, node: &NodeSpec) -> Option<Utf8PathBuf> {
-    node.volumes()
-        .or_else(|| Some(driver.directory(&node.id, "/var".into())?.join(VOLUMES_DIR.strip_prefix("/var/")?)))
+    let var = driver.directory(&node.id, "/var".into())?;
+    node.volumes().or_else(|| Some(var.join(VOLUMES_DIR.strip_prefix("/var/")?)))
 }
 
 /// Lists the entries of such a directory, sorted. Those of the StorageClass are called `VOLUME_NAMESPACE_CLAIM`.

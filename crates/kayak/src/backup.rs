@@ -109,6 +109,20 @@ pub fn read_secret(path: &Utf8Path) -> Result<Secret, CommandError> {
     Ok(Secret::new(read(path).map_err(CommandError::of_usage)?.trim_end_matches(['\r', '\n']).into()))
 }
 
+/// Reads the passphrase for a new file, or asks for it twice.
+pub fn new_passphrase(file: Option<&Utf8Path>) -> Result<Secret, CommandError> {
+    let passphrase = file.map_or_else(|| ask_passphrase("New passphrase: "), read_secret)?;
+    if file.is_none() && passphrase != ask_passphrase("Again: ")? {
+        return Err(CommandError::usage("the passphrases differ"));
+    }
+    if passphrase.expose().is_empty() {
+        return Err(
+            CommandError::usage("the passphrase is empty").hint("the file contains all keys of the cluster")
+        );
+    }
+    Ok(passphrase)
+}
+
 pub fn ask_passphrase(prompt: &str) -> Result<Secret, CommandError> {
     let terminal = console::Term::stderr();
     if !terminal.is_term() {

@@ -7,8 +7,11 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_core::boot::{Boot, Init};
 use kayak_engine::dirs::Dirs;
+use kayak_engine::driver::machines::REPLICA;
 
 use crate::atomic_write::{self, FileError};
+
+const OWN_PROGRAM: &str = "/proc/self/exe";
 
 /// The service of one cluster for one init system.
 pub struct Unit {
@@ -30,9 +33,12 @@ pub enum UnitError {
 impl Unit {
     pub fn of(init: Init, dirs: &Dirs, cluster: &str) -> Result<Self, UnitError> {
         let (state, cache) = (camino::absolute_utf8(&dirs.state)?, camino::absolute_utf8(&dirs.cache)?);
-        // A copy, so that boot does not depend on an installed or newly built kayak.
-        let program = state.join(cluster).join("bin/kayak");
-        Ok(Self { init, boot: Boot { cluster: cluster.to_owned(), program, state, cache } })
+        let (program, is_one_of_machines) =
+            (program(&state, cluster), dirs.cluster(cluster).join(REPLICA).exists());
+        Ok(Self {
+            init,
+            boot: Boot { cluster: cluster.to_owned(), program, state, cache, is_one_of_machines },
+        })
     }
 
     /// Writes the program, the service file and the link that enables it. Returns the paths that were missing or different.
@@ -42,13 +48,9 @@ impl Unit {
             return Err(UnitError::Foreign(file));
         }
         let mut written = Vec::new();
-        let own = fs_err::read(std::env::current_exe()?)?;
-        let text = self.init.text(&self.boot).into_bytes();
+        let (own, text) = (fs_err::read(OWN_PROGRAM)?, self.init.text(&self.boot).into_bytes());
         for (path, content, mode) in [(&self.boot.program, own, 0o755), (&file, text, self.init.mode())] {
-            if read(path)?.as_ref() != Some(&content) {
-                fs_err::create_dir_all(atomic_write::parent(path))?;
-                let set_mode = |file: &std::fs::File| file.set_permissions(Permissions::from_mode(mode));
-                atomic_write::replace(path, &content, set_mode)?;
+            if update(path, &content, mode)? {
                 written.push(path.clone());
             }
         }
@@ -74,6 +76,33 @@ impl Unit {
         let run = own.lines().find(|line| line.ends_with(" resume")).unwrap_or_default();
         Ok(!String::from_utf8_lossy(&found).contains(run))
     }
+}
+
+/// Returns the init system that runs this machine.
+pub fn running_init() -> Option<Init> {
+    Init::ALL.into_iter().find(|init| init.runtime_directory().is_dir())
+}
+
+/// The cluster's copy of kayak: boot must not depend on an installed or newly built one.
+pub fn program(state: &Utf8Path, cluster: &str) -> Utf8PathBuf {
+    state.join(cluster).join("bin/kayak")
+}
+
+/// Makes this kayak the one that starts a cluster at boot.
+pub fn install_program(dirs: &Dirs, cluster: &str) -> Result<(), UnitError> {
+    update(&program(&dirs.state, cluster), &fs_err::read(OWN_PROGRAM)?, 0o755).map(drop)
+}
+
+/// Returns whether the file was missing or different.
+fn update(path: &Utf8Path, content: &[u8], mode: u32) -> Result<bool, UnitError> {
+    if read(path)?.as_deref() == Some(content) {
+        return Ok(false);
+    }
+    fs_err::create_dir_all(atomic_write::parent(path))?;
+    atomic_write::replace(path, content, |file: &std::fs::File| {
+        file.set_permissions(Permissions::from_mode(mode))
+    })?;
+    Ok(true)
 }
 
 /// Removes the cluster's services of all init systems, except those of other state directories. Returns the removed paths.

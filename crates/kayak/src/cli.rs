@@ -76,6 +76,13 @@ enum Command {
     Drill(commands::drill::DrillArgs),
     Kubectl(commands::kubectl::KubectlArgs),
     Kubeconfig(commands::kubeconfig::KubeconfigArgs),
+    Forward(commands::forward::ForwardArgs),
+    /// Export and import what is needed to manage a cluster with `machines`
+    #[command(subcommand)]
+    Admin(commands::admin::AdminCommand),
+    /// What runs on one of a cluster's machines
+    #[command(subcommand, hide = true)]
+    Machine(commands::machine::MachineCommand),
     /// Add, remove, drain, reboot and inspect nodes
     #[command(subcommand)]
     Node(commands::node::NodeCommand),
@@ -156,6 +163,9 @@ impl Cli {
             Command::Drill(args) => commands::drill::run(&cx, &args),
             Command::Kubectl(args) => commands::kubectl::run(&cx, &args),
             Command::Kubeconfig(args) => commands::kubeconfig::run(&cx, &args),
+            Command::Forward(args) => commands::forward::run(&cx, &args),
+            Command::Admin(command) => commands::admin::run(&cx, &command),
+            Command::Machine(command) => commands::machine::run(&cx, command),
             Command::Node(command) => commands::node::run(&cx, command),
             Command::Image(command) => commands::image::run(&cx, command),
             Command::Bundle(command) => commands::bundle::run(&cx, command),

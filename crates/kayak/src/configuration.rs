@@ -9,7 +9,7 @@ use kayak_backup::{Recipients, Store};
 use kayak_core::access::configuration;
 use kayak_core::assets::{Assets, CLUSTER_FILE, Edited};
 use kayak_core::cluster::{Cluster, Images};
-use kayak_core::config::{Config, Counts, RegistrySettings};
+use kayak_core::config::{Config, Counts, DriverName, RegistrySettings};
 use kayak_core::pki::{Authority, KeyStore, Pair, RegistryKeys, Secret};
 use kayak_core::plan::Named;
 use kayak_engine::stored::{self, Stored};
@@ -55,10 +55,9 @@ impl ConfigArgs {
         if let Some(path) = &self.config {
             let text =
                 if path == "-" { standard_input() } else { read(path) }.map_err(CommandError::of_usage)?;
-            return Ok(Configuration {
-                given: true,
-                ..Configuration::parse(cx, counts.write_into(&text), path.as_str())?
-            });
+            let configuration = Configuration::parse(cx, counts.write_into(&text), path.as_str())?;
+            cx.choose(&configuration.config.name, Some(&configuration.config))?;
+            return Ok(Configuration { given: true, ..configuration });
         }
         let given = counts != Counts::default();
         let (text, place) = match stored(cx).await? {
@@ -66,6 +65,9 @@ impl ConfigArgs {
             Some(Stored { text, place, .. }) => (text, place),
             None => (String::new(), "the defaults".to_owned()),
         };
+        if let Some(kept) = cx.machines().and_then(|machines| machines.config().cloned()) {
+            require_same_access(&Configuration::parse(cx, text.clone(), &place)?.config, &kept)?;
+        }
         Ok(Configuration { given, ..Configuration::parse(cx, counts.write_into(&text), &place)? })
     }
 }
@@ -80,8 +82,14 @@ impl Configuration {
         Ok(Self { config: config.validated()?, source: text, given: false })
     }
 
+    /// Whether the nodes are counted below `machines`, not at the top level.
+    pub fn lists_machines(&self) -> bool {
+        !self.config.machines.is_empty() && self.config.driver == DriverName::Local
+    }
+
     pub async fn resolve(&self, cx: &Context) -> Result<Cluster, CommandError> {
-        let facts = cx.driver()?.facts().await?;
+        cx.choose(&self.config.name, Some(&self.config))?;
+        let facts = cx.driver().facts().await?;
         Ok(Cluster::resolve(
             self.config.clone(),
             &self.source,
@@ -92,6 +100,7 @@ impl Configuration {
 
     /// Renders the assets with the keys of a directory, and issues missing ones. Writes nothing.
     pub async fn render(&self, cx: &Context, keys_in: &Utf8Path) -> Result<Rendering, CommandError> {
+        cx.choose(&self.config.name, Some(&self.config))?;
         let images = asset_dir::read_cluster(keys_in)?.map(|cluster| cluster.images);
         self.render_with(cx, asset_dir::read_keys(keys_in)?, images.as_ref()).await
     }
@@ -113,8 +122,12 @@ impl Configuration {
     }
 
     /// Reads a file that the configuration names. It must only exist when the configuration is given; later, the `kept` copy
-    /// replaces a missing one.
+    /// replaces a missing one. With `machines` it always does: they supply the configuration, and must not read this machine's files.
     fn file(&self, path: &Utf8Path, kept: Option<&str>) -> Result<String, CommandError> {
+        if !self.given && !self.config.machines.is_empty() {
+            let missing = || CommandError::usage(format!("the cluster has no copy of `{path}`")).hint(REVIEW);
+            return kept.map(str::to_owned).ok_or_else(missing);
+        }
         kept.filter(|_| !self.given && !path.exists()).map_or_else(|| read(path), |kept| Ok(kept.into()))
     }
 
@@ -143,7 +156,8 @@ impl Configuration {
             .map(|path| self.file(path, kept))
             .transpose()?
             .map(Secret::new);
-        if let Some(missing) = backup.directory.as_ref().filter(|path| self.given && !path.is_dir()) {
+        let is_here = self.given && self.config.machines.is_empty();
+        if let Some(missing) = backup.directory.as_ref().filter(|path| is_here && !path.is_dir()) {
             return Err(CommandError::usage(format!("`backup.directory: {missing}` does not exist"))
                 .hint("create or mount it; nothing was changed"));
         }
@@ -192,7 +206,24 @@ impl Configuration {
 /// Finds the configuration that the cluster was last brought up with.
 pub async fn stored(cx: &Context) -> Result<Option<Stored>, CommandError> {
     let name = cx.cluster_name_or(&Config::default().name)?;
-    Ok(stored::configuration_of(&cx.driver()?, &name, &cx.dirs.assets(&name)).await?)
+    cx.choose(&name, None)?;
+    Ok(stored::configuration_of(&cx.driver(), &name, &cx.dirs.assets(&name)).await?)
+}
+
+const REVIEW: &str =
+    "check what `kayak config show` prints, and pass it with `--config`; nothing was changed";
+
+/// Refuses edits in the cluster that would use the logins or the files of the next administrator.
+fn require_same_access(stored: &Config, kept: &Config) -> Result<(), CommandError> {
+    let access = |config: &Config| {
+        let logins: BTreeSet<_> = config.machines.iter().map(|machine| machine.connect.clone()).collect();
+        (logins, config.registries.clone(), config.pki.clone(), config.backup.s3_credentials_file.clone())
+    };
+    if access(stored) == access(kept) {
+        return Ok(());
+    }
+    Err(CommandError::usage("the configuration in the cluster was edited, and names other machines or files")
+        .hint(REVIEW))
 }
 
 /// Only the user knows which of two configurations is the right one.

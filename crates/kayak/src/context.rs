@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
-use std::sync::Arc;
+use std::sync::Mutex;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_bundle::{Bundle, Catalog, Options};
@@ -13,7 +13,7 @@ use kayak_core::plan::{ContainerState, Observed};
 use kayak_engine::cluster::ClusterHandle;
 use kayak_engine::dirs::{Dirs, RUN};
 use kayak_engine::driver::local::{Local, Paths};
-use kayak_engine::driver::{Cause, Driver, NodeId};
+use kayak_engine::driver::{Cause, reachable_nodes};
 use kayak_engine::join::follow_node;
 use kayak_engine::observe::observe;
 use kayak_engine::{asset_dir, keystore};
@@ -22,6 +22,7 @@ use time::OffsetDateTime;
 use crate::bundle::{RELEASED, obtain};
 use crate::error::CommandError;
 use crate::lock::Lock;
+use crate::machines::Chosen;
 use crate::report::{Output, Progress};
 
 pub struct Context {
@@ -29,23 +30,20 @@ pub struct Context {
     pub dirs: Dirs,
     /// The cluster that `--cluster` names.
     pub cluster: Option<String>,
+    pub chosen: Mutex<Option<Chosen>>,
 }
 
 #[derive(Debug, thiserror::Error)]
 enum ContextError {
     #[error("failed to start the asynchronous runtime")]
     Runtime(#[source] std::io::Error),
-    #[error("failed to find the program that this process runs")]
-    Own(#[source] std::io::Error),
-    #[error("the path `{}` is not UTF-8", .0.display())]
-    NotText(std::path::PathBuf),
     #[error("the bundle's description names no image `{0}`")]
     NoImage(&'static str),
 }
 
 impl Context {
     pub fn new(output: Output, cluster: Option<String>) -> Self {
-        Self { output, dirs: Dirs::from_env(), cluster }
+        Self { output, dirs: Dirs::from_env(), cluster, chosen: Mutex::default() }
     }
 
     /// The value of `--output`, for a kayak inside a node.
@@ -82,7 +80,7 @@ impl Context {
     /// Reads the assets in a directory. On a machine that joined, the node renews some of them.
     pub async fn assets(&self, directory: &Utf8Path) -> Result<Assets, CommandError> {
         let mut assets = asset_dir::read(directory)?;
-        follow_node(&mut assets, self.driver()?.as_ref()).await?;
+        follow_node(&mut assets, self.driver().as_ref()).await?;
         Ok(assets)
     }
 
@@ -108,9 +106,10 @@ impl Context {
 
     /// Opens a cluster with the assets that this machine keeps.
     pub async fn open(&self, name: &str) -> Result<ClusterHandle, CommandError> {
+        self.choose(name, None)?;
         self.renew_clients(name)?;
         let assets = self.assets(&self.dirs.assets(name)).await?;
-        Ok(ClusterHandle::new(assets, self.driver()?).await?)
+        Ok(ClusterHandle::new(assets, self.driver()).await?)
     }
 
     pub async fn observe(&self, cluster: &ClusterHandle) -> Result<Observed, CommandError> {
@@ -120,18 +119,12 @@ impl Context {
 
     /// Refuses a cluster without a running node: requests to the API would leave the machine by its default route.
     pub fn require_running(&self, cluster: &str) -> Result<(), CommandError> {
-        let driver = self.driver()?;
-        let runs = block_on(async {
-            for node in driver.nodes(cluster).await? {
-                if driver.state(&NodeId::new(cluster, node)).await? == ContainerState::Running {
-                    return Ok(true);
-                }
-            }
-            Ok(false)
-        })?;
-        if runs {
+        let driver = self.driver();
+        let nodes = block_on(async { Ok(reachable_nodes(driver.as_ref(), cluster).await?) })?;
+        if nodes.iter().any(|(_, state)| *state == ContainerState::Running) {
             return Ok(());
         }
+        self.require_all_machines()?;
         Err(CommandError::failed(format!("cluster `{cluster}` does not run"))
             .hint("start it with `kayak resume`"))
     }
@@ -165,11 +158,11 @@ impl Context {
     }
 
     /// Returns the driver of this machine. Its nodes run the program of this process.
-    pub fn driver(&self) -> Result<Arc<dyn Driver>, CommandError> {
-        let own = std::env::current_exe().map_err(ContextError::Own)?;
-        let own = Utf8PathBuf::from_path_buf(own).map_err(ContextError::NotText)?;
+    pub fn local_driver(&self) -> Local {
+        // The file may be deleted or replaced meanwhile.
+        let own = format!("/proc/{}/exe", std::process::id()).into();
         let Dirs { cache, state } = self.dirs.clone();
-        Ok(Arc::new(Local::new(Paths { state, run: RUN.into(), cache }, own)))
+        Local::new(Paths { state, run: RUN.into(), cache }, own)
     }
 
     /// Returns a cluster's own kubectl: it has the cluster's version, and does not depend on the cache.
@@ -205,9 +198,12 @@ impl Context {
         tags.with_digests(kept, |tag| Some(bundle.as_ref()?.image(tag)?.digest().to_string()))
     }
 
-    /// Locks a cluster against changes by other processes.
-    pub fn lock(&self, cluster: &str) -> Result<Lock, CommandError> {
-        Lock::take(RUN.as_ref(), &self.dirs.state, cluster)
+    /// Locks a cluster against changes by other processes. The locks on `machines` last until this process ends.
+    pub fn lock(&self, cluster: &str) -> Result<Option<Lock>, CommandError> {
+        match self.machines() {
+            Some(machines) => Ok(machines.lock().map(|()| None)?),
+            None => Lock::of(&self.dirs, cluster).map(Some),
+        }
     }
 }
 

@@ -104,6 +104,9 @@ fn advise(error: &(dyn Error + Send + Sync + 'static)) -> (Kind, Vec<String>) {
     if error.is::<ConfigError>() {
         return (Kind::Usage, vec!["nothing was changed; fix the file and run the command again".into()]);
     }
+    if let Some(advice) = crate::machines::advice(error) {
+        return advice;
+    }
     if error.is::<ResolveError>() {
         let hints = [
             "nothing was changed; fix the configuration, or bring the interface up, and run the command again",
@@ -189,7 +192,7 @@ fn reconcile(error: &ReconcileError) -> (Kind, Vec<String>) {
         ReconcileError::Observe(error) => return advise(error),
         ReconcileError::Assets(error) => return advise(error),
         ReconcileError::Remote(error) => return advise(error),
-        ReconcileError::Images(error) | ReconcileError::Setting(SettingError::Node(error)) => {
+        ReconcileError::Driver(error) | ReconcileError::Setting(SettingError::Node(error)) => {
             return advise(error);
         }
         ReconcileError::Bundle(error) => return advise(error.as_ref()),
@@ -305,13 +308,15 @@ fn unsafe_plan(note: &Violation) -> &'static str {
         Violation::NewKubelet { .. } => {
             "start or add nodes with the cluster's version of kayak, then upgrade"
         }
+        Violation::BeginsAnother { .. } => {
+            "keep a present controller in the configuration until the new ones have joined"
+        }
         Violation::ChangesMembers { .. }
         | Violation::LacksImages { .. }
         | Violation::TemporaryRemovedTooEarly { .. }
         | Violation::OrdersRunning { .. }
         | Violation::ActsOnUnknown { .. }
         | Violation::TemporaryStays { .. }
-        | Violation::BeginsAnother { .. }
         | Violation::RemovesDesired { .. }
         | Violation::AppliesWithoutApi
         | Violation::NodeStaysStopped { .. }

@@ -1,11 +1,12 @@
 //! Access to a cluster's etcd from this machine.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::SocketAddr;
 
 use kayak_agent::etcd::{Credentials, Members};
 use kayak_agent::member::Identity;
 use kayak_core::pki::{Authority, etcd_client};
+use kayak_core::ports::ETCD_CLIENT_PORT;
 use kayak_engine::recover::remote_controllers;
 
 use crate::context::Context;
@@ -19,11 +20,21 @@ pub fn credentials(cx: &Context, cluster: &str) -> Credentials {
     Credentials { ca: tls(Authority::Etcd.id(), "crt"), identity }
 }
 
-/// Returns the addresses of the controllers of all machines.
-pub async fn addresses(cx: &Context, cluster: &str) -> Result<BTreeMap<String, IpAddr>, CommandError> {
+/// Returns the addresses at which this process reaches the members on all machines.
+pub async fn addresses(cx: &Context, cluster: &str) -> Result<BTreeMap<String, SocketAddr>, CommandError> {
     let cluster = cx.open(cluster).await?;
-    let mut addresses = remote_controllers(&cluster).await?;
-    addresses.extend(cluster.assets.cluster.controllers().map(|node| (node.name.clone(), node.address)));
+    let joined = remote_controllers(&cluster).await?.into_iter();
+    let mut addresses: BTreeMap<_, _> =
+        joined.map(|(node, ip)| (node, SocketAddr::new(ip, ETCD_CLIENT_PORT))).collect();
+    for node in cluster.assets.cluster.controllers() {
+        let address = match cx.machines() {
+            Some(machines) => {
+                machines.forward(&[node], ETCD_CLIENT_PORT, 0).map_err(CommandError::from_cause)?
+            }
+            None => node.at(ETCD_CLIENT_PORT),
+        };
+        addresses.insert(node.name.clone(), address);
+    }
     Ok(addresses)
 }
 

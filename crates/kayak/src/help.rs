@@ -15,8 +15,8 @@ const GROUPS: &[(&str, &[&str])] = &[
         "Check and repair a cluster",
         &["status", "dashboard", "monitoring", "audit", "certs", "support", "recover"],
     ),
-    ("Keep the data of a cluster", &["backup", "restore", "etcd"]),
-    ("Use a cluster", &["kubectl", "kubeconfig", "image", "node"]),
+    ("Keep the data of a cluster", &["backup", "restore", "etcd", "admin"]),
+    ("Use a cluster", &["kubectl", "kubeconfig", "forward", "image", "node"]),
     ("Learn and test", &["phases", "drill", "render", "start"]),
     ("Manage kayak", &["bundle", "completions", "man"]),
 ];
@@ -77,7 +77,7 @@ mod tests {
     use crate::cli::without_json;
 
     const WITH_JSON: &str = "\
-        backup get, backup keygen, backup list, backup show, restore, dashboard, monitoring, \
+        backup get, backup keygen, backup list, backup show, restore, dashboard, monitoring, admin export, admin import, forward, \
         etcd adopt, etcd defrag, etcd members, etcd move-leader, etcd status, \
         audit, bundle build, bundle export, bundle import, bundle ls, bundle pull, bundle push, bundle verify, \
         certs renew, certs rotate-ca, config diff, \

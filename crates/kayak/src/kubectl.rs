@@ -33,11 +33,8 @@ pub fn command(
     let mut command = Command::new(cx.kubectl(cluster)?);
     let kubeconfig = cx.kubeconfig(cluster)?;
     // If the file cannot be read, kubectl reports it.
-    if let Ok(text) = std::fs::read_to_string(&kubeconfig)
-        && let Some(context) = block_on(async { Ok(api::detour(&text).await) })?
-    {
-        command.arg(format!("--context={context}"));
-    }
+    let text = std::fs::read_to_string(&kubeconfig).unwrap_or_default();
+    command.args(block_on(async { Ok(api::kubectl_flags(&text).await) })?);
     command.args(arguments).env("KUBECONFIG", kubeconfig);
     Ok(command)
 }

@@ -10,6 +10,7 @@ use std::time::SystemTime;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use fs_err::{self as fs, File, OpenOptions};
+use kayak_engine::dirs::{Dirs, RUN};
 
 use crate::cli;
 use crate::error::CommandError;
@@ -22,8 +23,12 @@ pub struct Lock {
 }
 
 impl Lock {
+    pub fn of(dirs: &Dirs, cluster: &str) -> Result<Self, CommandError> {
+        Self::take(RUN.as_ref(), &dirs.state, cluster)
+    }
+
     /// `run` is the machine's runtime directory, `state` the state directory.
-    pub fn take(run: &Utf8Path, state: &Utf8Path, cluster: &str) -> Result<Self, CommandError> {
+    fn take(run: &Utf8Path, state: &Utf8Path, cluster: &str) -> Result<Self, CommandError> {
         let path = run.join(format!("{cluster}.lock"));
         let lock = loop {
             let created = DirBuilder::new().recursive(true).mode(0o700).create(run);

@@ -18,6 +18,7 @@ mod help;
 mod invoking_user;
 mod kubectl;
 mod lock;
+mod machines;
 mod plan;
 mod preflight;
 mod report;

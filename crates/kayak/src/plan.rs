@@ -41,8 +41,9 @@ pub async fn make(
 ) -> Result<(ClusterHandle, Decision), CommandError> {
     let mut named = named.clone();
     let Rendering { assets, issued } = configuration.render_kept(cx, &mut named).await?;
+    cx.require_access()?;
     let kept = cx.dirs.assets(&configuration.config.name);
-    let cluster = ClusterHandle::new(assets, cx.driver()?).await?;
+    let cluster = ClusterHandle::new(assets, cx.driver()).await?;
     let decision = decide(&cluster, &kept, &issued, &named).await?;
     Ok((cluster, decision))
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use camino::Utf8PathBuf;
 use kayak_core::cluster::Cluster;
 use kayak_core::plan::ContainerState;
-use kayak_core::preflight::{Finding, PATH_MISSING, Severity, findings};
+use kayak_core::preflight::{Finding, PATH_MISSING, Severity};
 use kayak_engine::driver::NodeId;
 use kayak_engine::preflight::is_root;
 use serde_json::json;
@@ -24,8 +24,7 @@ pub fn require_root() -> Result<(), CommandError> {
 
 /// Inspects the machine and lists what a cluster would fail on, or its owner should know.
 pub fn inspect(cx: &Context, cluster: &Cluster) -> Result<Vec<Finding>, CommandError> {
-    let machine = block_on(async { Ok(cx.driver()?.machine(cluster).await) })?;
-    Ok(findings(cluster, &machine))
+    block_on(async { Ok(cx.driver().preflight(cluster).await?) })
 }
 
 /// Refuses a cluster that cannot run on this machine, and prints the other findings.
@@ -43,7 +42,7 @@ pub fn check(cx: &Context, cluster: &Cluster, ignored: &[String]) -> Result<(), 
     let creates_node = states.is_empty() || states.contains(&ContainerState::Absent);
     let is_refused = |finding: &Finding| {
         let counts = creates_node || (has_new_path && finding.name == PATH_MISSING);
-        counts && finding.severity == Severity::Error && !ignored.iter().any(|name| name == finding.name)
+        counts && finding.severity == Severity::Error && !ignored.iter().any(|name| *name == finding.name)
     };
     let mut found = inspect(cx, cluster)?;
     found.retain(|finding| !running || finding.name == PATH_MISSING);
@@ -61,7 +60,9 @@ pub fn check(cx: &Context, cluster: &Cluster, ignored: &[String]) -> Result<(), 
         return Ok(());
     }
     let list = refused.iter().map(text).collect::<Vec<_>>().join("\n");
-    let message = format!("cluster `{}` cannot run on this machine as it is:\n{list}", cluster.name());
+    let place =
+        if cluster.machines.is_empty() { "this machine as it is" } else { "its machines as they are" };
+    let message = format!("cluster `{}` cannot run on {place}:\n{list}", cluster.name());
     Err(CommandError::usage(message)
         .hint("nothing was changed; `--ignore-preflight NAME` continues in spite of an error"))
 }
@@ -76,7 +77,7 @@ struct Nodes {
 /// Without an answer of the driver, the nodes count as new.
 fn nodes(cx: &Context, cluster: &Cluster) -> Nodes {
     let look = async {
-        let driver = cx.driver()?;
+        let driver = cx.driver();
         let mut nodes = Nodes::default();
         for node in &cluster.nodes {
             let id = NodeId::new(cluster.name(), &node.name);

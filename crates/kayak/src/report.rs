@@ -20,6 +20,7 @@ use tracing_subscriber::EnvFilter;
 
 pub use self::transfer::TransferBar;
 use crate::plan::edited;
+use crate::status_text::megabytes;
 
 const SPINNER: &str = "{spinner} {wide_msg}";
 
@@ -303,6 +304,12 @@ impl Progress {
                 self.line(&format!("  the webhooks of `{configuration}` check requests again"));
             }
             Event::PhaseDone { phase, seconds } => self.done(phase.title(), *seconds),
+            Event::Sending { machine, sent, total } if sent == total => {
+                self.line(&format!("{} send {} of the bundle to `{machine}`", "✓".green(), megabytes(*total)));
+            }
+            Event::Sending { machine, sent, total } => {
+                self.now(&format!("send the bundle to `{machine}`: {} of {}", megabytes(*sent), megabytes(*total)));
+            }
             Event::ImagesPrepared { seconds } => {
                 if *seconds >= 1.0 {
                     self.done("prepare the images, once for all nodes", *seconds);

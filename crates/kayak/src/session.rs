@@ -25,7 +25,7 @@ use crate::{kubectl, preflight, status_text};
 pub struct Session<'a> {
     cx: &'a Context,
     args: &'a RunArgs,
-    _lock: Lock,
+    _lock: Option<Lock>,
 }
 
 impl<'a> Session<'a> {
@@ -33,7 +33,16 @@ impl<'a> Session<'a> {
     ///
     /// Begin before reading the keys: two runs that issue keys for one cluster would destroy each other's.
     pub fn begin(cx: &'a Context, cluster: &Cluster, args: &'a RunArgs) -> Result<Self, CommandError> {
-        preflight::check(cx, cluster, &args.ignore_preflight)?;
+        cx.choose(cluster.name(), Some(&cluster.config))?;
+        cx.require_access()?;
+        let check = || preflight::check(cx, cluster, &args.ignore_preflight);
+        match cx.machines() {
+            None => check()?,
+            Some(machines) => crate::machines::prepare(cx, &machines, cluster, || {
+                block_on(async { Ok(machines.require_same_cluster().await?) })?;
+                check()
+            })?,
+        }
         Ok(Self { cx, args, _lock: cx.lock(cluster.name())? })
     }
 
@@ -103,7 +112,7 @@ impl<'a> Session<'a> {
             build_bundle: &|| cx.build_bundle(&progress, kubernetes.as_deref(), &add_ons).map(drop),
         };
         let finished = block_on(async {
-            let driver = cx.driver()?;
+            let driver = cx.driver();
             assets.follow_nameservers(&driver.facts().await?);
             let cluster = ClusterHandle::new(assets, driver).await?;
             let work = Box::pin(reconcile(&cluster, &options, &report));
@@ -178,7 +187,7 @@ pub fn require_own(cx: &Context, name: &str) -> Result<(), CommandError> {
 
 /// Returns the name of the chosen cluster, which must run and be this machine's own.
 pub fn running_cluster(cx: &Context) -> Result<String, CommandError> {
-    preflight::require_root()?;
+    cx.require_access()?;
     let name = cx.cluster_name()?;
     require_own(cx, &name)?;
     cx.require_running(&name)?;

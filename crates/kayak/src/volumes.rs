@@ -10,8 +10,11 @@ use crate::status_text::megabytes;
 
 /// Prints the volumes of the chosen nodes. Damaged nodes can be removed too, so an error is only printed.
 pub fn print_deleted(cx: &Context, cluster: &str, is_chosen: impl Fn(&String) -> bool) {
+    if cx.machines().is_some() {
+        return report::note("this deletes all volumes on these nodes");
+    }
     let listed = block_on(async {
-        let driver = cx.driver()?;
+        let driver = cx.driver();
         for node in driver.nodes(cluster).await?.into_iter().filter(is_chosen) {
             let spec = driver.spec(&NodeId::new(cluster, &node)).await?;
             let Some(directory) = spec.and_then(|spec| volumes::directory(&*driver, &spec)) else { continue };

@@ -1,6 +1,8 @@
 //! Work that concerns all members: snapshots, defragmentation, leadership.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write as _};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -13,7 +15,7 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use super::client::StatusResponse;
-use super::{Client, ClientError, Controllers, Credentials, LocalMember};
+use super::{Client, ClientError, Credentials, LocalMember};
 use crate::agent::{self, AgentError};
 use crate::files;
 
@@ -78,9 +80,9 @@ impl LocalMember {
 }
 
 impl Members {
-    /// `controllers` has the addresses of the nodes.
-    pub fn new(controllers: &Controllers, credentials: &Credentials) -> Self {
-        Self(Client::others(controllers, "", credentials))
+    /// `endpoints` has the address for clients of each node's member.
+    pub fn new(endpoints: &BTreeMap<String, SocketAddr>, credentials: &Credentials) -> Self {
+        Self(endpoints.iter().map(|(node, at)| (node.clone(), Client::new(*at, node, credentials))).collect())
     }
 
     /// Inside a controller: returns the members, and how many of them come before this node by name.

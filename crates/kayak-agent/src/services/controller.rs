@@ -119,10 +119,15 @@ async fn reconcile(
     }
     let mut assigned = assign(&config.services, services, &facts);
     // Not what the API has: a user may just have changed the port of a published Service to that of SSH.
-    if !interfaces.is_empty() && (services.is_empty() || etcd.leads().await?) {
+    if !interfaces.is_empty() && (services.is_empty() || config.publishes_with_others || etcd.leads().await?)
+    {
         machine::apply(&publish_rules(&config.cluster, interfaces, &assigned, &facts.nodes)).await?;
     }
     assigned.retain(|(service, assignment)| !service.has(assignment));
+    // Services show the addresses of the leader's machine.
+    if config.publishes_with_others && !etcd.leads().await? {
+        return Ok(true);
+    }
     if !assigned.is_empty() && etcd.leads().await? {
         let client = cluster::client(&config.kubeconfig).await?;
         // One that the API refuses must not hold up the others.

@@ -5,14 +5,18 @@ use std::net::IpAddr;
 
 use camino::Utf8PathBuf;
 use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
 
+use super::{Placement, PlacementError};
 use crate::config::{Config, Ranges};
 
 /// The file where a node's programs look for trusted CAs.
 pub const NODE_CA_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
 
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineFacts {
+    /// The `machines` with the nodes that they have, or have been given.
+    pub placements: Vec<Placement>,
     pub nameservers: Vec<IpAddr>,
     /// Network interfaces by name, with their addresses in the kernel's order.
     pub interfaces: BTreeMap<String, Vec<InterfaceAddress>>,
@@ -20,7 +24,7 @@ pub struct MachineFacts {
     pub ca_bundle: Option<Utf8PathBuf>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InterfaceAddress {
     pub net: IpNet,
     /// Whether another address will replace this one: deprecated and temporary (privacy) addresses of IPv6.
@@ -37,6 +41,8 @@ impl From<IpAddr> for InterfaceAddress {
 /// Why a valid configuration does not fit the machine.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ResolveError {
+    #[error(transparent)]
+    Placement(#[from] PlacementError),
     #[error("`network.interface: {name}` does not exist, or has no {family} address; {}", candidates(.there))]
     NoInterface { name: String, family: &'static str, there: Vec<String> },
     /// Pods or Services would get the interface's address.

@@ -19,6 +19,11 @@ pub struct Node {
 }
 
 impl Node {
+    /// Returns the node on a bridge that a name such as `worker-3` stands for.
+    pub fn named(name: &str, ranges: Ranges) -> Option<Self> {
+        Role::numbered(name).map(|(role, index)| on_bridge(ranges, role, index))
+    }
+
     /// All addresses, the primary family's first.
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> + use<> {
         [self.address].into_iter().chain(self.second_address)
@@ -44,7 +49,7 @@ pub(super) fn nodes(config: &Config, machine: &MachineFacts) -> Result<Vec<Node>
     config.numbered_nodes().map(resolve).collect()
 }
 
-fn on_bridge(ranges: Ranges, role: Role, index: u32) -> Node {
+pub(super) fn on_bridge(ranges: Ranges, role: Role, index: u32) -> Node {
     let at = |range| role.address(range, index);
     let (address, second_address) = (at(ranges.first), ranges.second.map(at));
     Node { name: role.node_name(index), role, address, second_address }

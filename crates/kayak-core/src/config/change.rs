@@ -21,6 +21,7 @@ pub enum Effect {
 }
 
 const ADDRESSES: &str = "pods and Services have addresses of this range";
+const VOLUMES: &str = "kayak cannot check that the volumes on `machines` were moved";
 const JOINED: &str =
     "machines that joined would not find this one; only a cluster with `join: false` can move";
 const RUNNING: &str = "several nodes can only move together; run `kayak stop` first, which keeps all data";
@@ -32,6 +33,8 @@ pub const EFFECTS: &[(&str, Effect)] = &[
     ("profile", Effect::Rollout),
     ("controllers", Effect::Rollout),
     ("workers", Effect::Rollout),
+    ("driver", Effect::Refused("the nodes' data would stay behind; restore a backup instead")),
+    ("machines[]", Effect::Rollout),
     ("join", Effect::Rollout),
     ("controllerLabel", Effect::Rollout),
     ("podSecurity", Effect::Rollout),
@@ -50,6 +53,7 @@ pub const EFFECTS: &[(&str, Effect)] = &[
     ("api.vip", Effect::Rollout),
     ("api.extraNames", Effect::Rollout),
     ("api.extraAddresses", Effect::Rollout),
+    ("network.tunnelPort", Effect::Rollout),
     ("network.publish", Effect::Restart),
     ("network.loadBalancer.enabled", Effect::Rollout),
     ("network.loadBalancer.addresses", Effect::Rollout),
@@ -109,6 +113,7 @@ impl Config {
             let reason = match effect {
                 // The files of a CA may move: `up` compares the CAs.
                 Effect::Refused(reason) if !setting.starts_with("pki.") => reason,
+                Effect::Restart if setting == "storage.path" && !running.machines.is_empty() => VOLUMES,
                 Effect::Move if running.join => JOINED,
                 Effect::Move if !is_alone && !is_stopped => RUNNING,
                 Effect::Rollout

@@ -22,6 +22,7 @@ pub(super) fn problems(config: &Config) -> Vec<Problem> {
         problems.push(Problem::new(Path::to("name"), message, "such as `home` or `lab-2`"));
     }
     counts(config, &mut problems);
+    super::machines::problems(config, &mut problems);
     controller_label(config, &mut problems);
     interface(&config.network, &mut problems);
     ranges::problems(&config.network, &mut problems);
@@ -42,7 +43,7 @@ fn counts(config: &Config, problems: &mut Vec<Problem>) {
     if !(1..=MAX_CONTROLLERS).contains(&config.controllers) {
         let message = format!("a cluster cannot have {} control-plane nodes", config.controllers);
         let hint = format!("use 1, or 3 to survive the loss of one; the maximum is {MAX_CONTROLLERS}");
-        problems.push(Problem::new(Path::to("controllers"), message, hint));
+        problems.push(Problem::between(["controllers", "machines"].map(Path::to), message, hint));
     }
     if config.network.mode == NetworkMode::Host {
         if (config.controllers, config.workers) != (1, 0) {
@@ -63,7 +64,7 @@ fn counts(config: &Config, problems: &mut Vec<Problem>) {
         let message =
             format!("`network.nodes: {}` is too small for {} workers", config.network.nodes, config.workers);
         let hint = format!("use at most {most}, or a larger range, such as 10.254.0.0/20");
-        problems.push(Problem::new(Path::to("workers"), message, hint));
+        problems.push(Problem::between(["workers", "machines"].map(Path::to), message, hint));
     }
 }
 
@@ -226,7 +227,9 @@ fn nodes(config: &Config, problems: &mut Vec<Problem>) {
         let mut refuse = |field: &str, message: String, hint: String| {
             problems.push(Problem::new(path.field(field), message, hint));
         };
-        if !known.contains(&node.name) {
+        // The numbers of nodes on several machines may have gaps.
+        let may_exist = !config.machines.is_empty() && Role::of_node_name(&node.name).is_some();
+        if !known.contains(&node.name) && !may_exist {
             let [first, last] = [known.first(), known.last()].map(|name| name.map_or("", String::as_str));
             refuse(
                 "name",

@@ -34,8 +34,14 @@ impl Role {
 
     /// The role that a name such as `worker-3` stands for, whether or not the cluster has this node.
     pub fn of_node_name(name: &str) -> Option<Self> {
+        Self::numbered(name).map(|(role, _)| role)
+    }
+
+    /// The role and the index that a name stands for.
+    pub(crate) fn numbered(name: &str) -> Option<(Self, u32)> {
         let index = name.rsplit('-').next().and_then(|index| index.parse().ok())?;
-        [Self::Controller, Self::Worker].into_iter().find(|role| role.node_name(index) == name)
+        let role = [Self::Controller, Self::Worker].into_iter().find(|role| role.node_name(index) == name)?;
+        Some((role, index))
     }
 
     /// The address of this role's `index`-th node.

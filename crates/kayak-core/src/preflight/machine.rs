@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use camino::Utf8PathBuf;
 use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
 
 use crate::cluster::InterfaceAddress;
 use crate::config::Ranges;
@@ -99,7 +100,7 @@ pub struct Directory {
     pub overlay: Fact<Result<(), String>>,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Capacity {
     pub total: u64,
     pub free: u64,

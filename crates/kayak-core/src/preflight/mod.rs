@@ -12,7 +12,9 @@ mod room;
 #[cfg(test)]
 mod tests;
 
-use serde::Serialize;
+use std::borrow::Cow;
+
+use serde::{Deserialize, Serialize};
 
 pub use self::host::on_loopback;
 pub use self::kernel::FEATURES;
@@ -27,7 +29,7 @@ use crate::plan::Fact;
 pub const PATH_MISSING: &str = "path-missing";
 
 /// Worst first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
     /// The cluster would not start, or not work.
@@ -38,11 +40,11 @@ pub enum Severity {
     Unknown,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
     pub severity: Severity,
     /// The name for `--ignore-preflight`.
-    pub name: &'static str,
+    pub name: Cow<'static, str>,
     pub found: String,
     /// Why it matters.
     pub matters: String,
@@ -60,7 +62,12 @@ pub fn findings(cluster: &Cluster, machine: &Machine) -> Vec<Finding> {
     host::check(cluster, &machine.network, &mut found);
     clock::check(&machine.clock, &mut found);
     check_paths(cluster, machine, &mut found);
-    found.0.extend(even_controllers(cluster.config.controllers));
+    // Of several machines, the first one reports it.
+    let is_first = cluster
+        .machines
+        .first()
+        .is_none_or(|it| cluster.nodes.iter().any(|node| it.nodes.contains(&node.name)));
+    found.0.extend(even_controllers(cluster.config.controllers).filter(|_| is_first));
     if !machine.kubernetes.is_empty() {
         found.warning(
             "other-kubernetes",
@@ -91,13 +98,24 @@ pub fn even_controllers(count: u32) -> Option<Finding> {
     let tolerated = count.saturating_sub(1) / 2;
     (count > 0 && count.is_multiple_of(2)).then(|| Finding {
         severity: Severity::Warning,
-        name: "even-controllers",
+        name: "even-controllers".into(),
         found: format!("the configuration has {count} control-plane nodes"),
         matters: format!(
             "the cluster survives the loss of {tolerated} of them, as with one less, and a loss is more likely"
         ),
         remedy: format!("use `controllers: {}` or `controllers: {}`", count - 1, count + 1),
     })
+}
+
+/// `what` completes "kayak could not determine …".
+pub fn not_seen(what: &str, reason: &str) -> Finding {
+    Finding {
+        severity: Severity::Unknown,
+        name: "not-seen".into(),
+        found: format!("kayak could not determine {what}: {reason}"),
+        matters: "it may be a problem".into(),
+        remedy: "check it yourself".into(),
+    }
 }
 
 #[derive(Default)]
@@ -132,7 +150,13 @@ impl Findings {
         matters: &str,
         remedy: impl Into<String>,
     ) {
-        self.0.push(Finding { severity, name, found, matters: matters.into(), remedy: remedy.into() });
+        self.0.push(Finding {
+            severity,
+            name: name.into(),
+            found,
+            matters: matters.into(),
+            remedy: remedy.into(),
+        });
     }
 
     /// Returns a fact if it is known; otherwise adds a finding.
@@ -140,8 +164,7 @@ impl Findings {
         match fact {
             Fact::Known(value) => Some(value),
             Fact::Unknown(reason) => {
-                let found = format!("kayak could not determine {what}: {reason}");
-                self.add(Severity::Unknown, "not-seen", found, "it may be a problem", "check it yourself");
+                self.0.push(not_seen(what, reason));
                 None
             }
         }

@@ -151,7 +151,7 @@ fn check_forwarding(cluster: &Cluster, network: &Network, found: &mut Findings) 
 
 /// A packet must pass all chains: kayak's own rules cannot accept what another chain drops.
 fn check_firewall(cluster: &Cluster, network: &Network, found: &mut Findings) {
-    let bridged = network.bridge_netfilter && cluster.nodes.len() > 1;
+    let bridged = network.bridge_netfilter && (cluster.nodes.len() > 1 || cluster.machines.len() > 1);
     if !cluster.config.network.egress && !bridged {
         return;
     }

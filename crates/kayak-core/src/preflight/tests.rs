@@ -16,8 +16,13 @@ fn cluster(yaml: &str) -> Cluster {
     let interfaces =
         [("tun0".into(), ["10.8.0.1", "fd00:8::1"].map(|own| own.parse::<IpAddr>().unwrap().into()).into())]
             .into();
-    Cluster::resolve(config, yaml, images, &MachineFacts { nameservers, interfaces, ca_bundle: None })
-        .unwrap()
+    Cluster::resolve(
+        config,
+        yaml,
+        images,
+        &MachineFacts { nameservers, interfaces, ..MachineFacts::default() },
+    )
+    .unwrap()
 }
 
 fn directory(path: &str) -> Fact<Directory> {
@@ -178,7 +183,10 @@ const CASES: &[Case] = &[
 ];
 
 fn reported(cluster: &Cluster, machine: &Machine) -> Vec<(&'static str, Severity)> {
-    findings(cluster, machine).iter().map(|finding| (finding.name, finding.severity)).collect()
+    findings(cluster, machine)
+        .iter()
+        .map(|finding| (&*finding.name.to_string().leak(), finding.severity))
+        .collect()
 }
 
 #[test]

@@ -172,7 +172,7 @@ mod tests {
         }
     }
 
-    fn names(from: &str, to: &str, running: &Running) -> Vec<&'static str> {
+    fn names(from: &str, to: &str, running: &Running) -> Vec<std::borrow::Cow<'static, str>> {
         let change = |component| Change { component, from: [from.to_owned()].into(), to: to.into() };
         let found = findings(&[change(KUBE_APISERVER), change(KUBELET)], running, 3);
         found.into_iter().map(|finding| finding.name).collect()

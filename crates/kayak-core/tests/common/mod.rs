@@ -16,7 +16,7 @@ pub(crate) fn cluster(yaml: &str) -> Cluster {
             ["10.8.0.1", "fd00:8::1"].map(|own| own.parse::<IpAddr>().unwrap().into()).into(),
         )]
         .into(),
-        ca_bundle: None,
+        ..MachineFacts::default()
     };
     Cluster::resolve(Config::parse(yaml).unwrap(), yaml, images, &machine).unwrap()
 }

@@ -194,8 +194,17 @@ fn lint_refuses_unsafe_changes_of_a_running_cluster() {
 #[test]
 fn every_setting_takes_effect_or_is_refused() {
     // These need another machine or bundle.
-    const ELSEWHERE: [&str; 6] =
-        ["name", "kubernetes", "nodes[].name", "network.interface", "pki.etcdCa", "pki.trustMachine"];
+    const ELSEWHERE: [&str; 9] = [
+        "name",
+        "kubernetes",
+        "driver",
+        "machines[]",
+        "network.tunnelPort",
+        "nodes[].name",
+        "network.interface",
+        "pki.etcdCa",
+        "pki.trustMachine",
+    ];
     let mut tried = BTreeSet::from(ELSEWHERE);
     for &(setting, before, after) in CHANGES {
         tried.insert(setting);

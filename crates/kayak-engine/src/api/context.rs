@@ -22,13 +22,6 @@ enum Health {
     Ready,
 }
 
-/// Returns the context that [`choose`] prefers to the current one.
-pub async fn detour(kubeconfig: &str) -> Option<String> {
-    let parsed = Kubeconfig::from_yaml(kubeconfig).ok()?;
-    let chosen = choose(&parsed).await;
-    chosen.filter(|chosen| Some(chosen) != parsed.current_context.as_ref())
-}
-
 /// Returns the first context whose API server answers that it is ready. Without one: the first context whose server
 /// accepts connections, or the first of all. The current context comes last: before the first API server runs, nobody has
 /// the virtual IP that it may lead to.
@@ -74,9 +67,17 @@ async fn readyz(kubeconfig: &Kubeconfig, context: &str) -> Option<()> {
 
 /// The host and port of a context's server.
 fn address(kubeconfig: &Kubeconfig, context: &str) -> Option<String> {
+    let server = server(kubeconfig, context)?;
+    super::redirect::of(server)
+        .map(|to| to.to_string())
+        .or_else(|| Some(server.split_once("://")?.1.to_owned()))
+}
+
+/// The URL of a context's server.
+pub(super) fn server<'a>(kubeconfig: &'a Kubeconfig, context: &str) -> Option<&'a str> {
     let context = kubeconfig.contexts.iter().find(|one| one.name == context)?.context.as_ref()?;
     let cluster = kubeconfig.clusters.iter().find(|one| one.name == context.cluster)?.cluster.as_ref()?;
-    Some(cluster.server.as_ref()?.split_once("://")?.1.to_owned())
+    cluster.server.as_deref()
 }
 
 #[cfg(test)]

@@ -51,7 +51,7 @@ impl fmt::Display for Thing {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leftover {
     #[serde(flatten)]
     pub thing: Thing,
@@ -60,7 +60,7 @@ pub struct Leftover {
 }
 
 /// The machine after a teardown, compared with the machine before the cluster.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Comparison {
     /// Created by the cluster, and still there.
     pub left: Vec<Leftover>,

@@ -1,6 +1,6 @@
 //! Node containers: how they are created and reached.
 //!
-//! A second driver is one more folder beside [`local`] that implements [`Driver`].
+//! A driver is a folder that implements [`Driver`]: [`local`] for this machine, [`machines`] for others.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -14,13 +14,19 @@ use kayak_core::cluster::{Cluster, HostNetwork, MachineFacts};
 use kayak_core::format::UPDATABLE_AGENT;
 use kayak_core::paths::BINARY;
 use kayak_core::plan::{ContainerState, Update};
-use kayak_core::preflight::Machine;
+use kayak_core::preflight::{Capacity, Finding};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use crate::event::Listener;
+
+mod file;
 mod leftovers;
 pub mod local;
+pub mod machines;
 
+pub(crate) use self::file::Base64;
+pub use self::file::{FileContent, NodeFile};
 pub use self::leftovers::{Comparison, Kind, Leftover, Thing};
 
 /// The directories of a node that outlive its container.
@@ -44,12 +50,25 @@ pub trait Driver: fmt::Debug + Send + Sync {
     /// Reads the name servers, addresses and CAs of the machine on which the nodes run.
     async fn facts(&self) -> Result<MachineFacts, DriverError>;
 
-    /// Inspects the machine for preflight checks.
-    async fn machine(&self, cluster: &Cluster) -> Machine;
+    /// Checks whether a cluster can run on the machine. Returns all findings, worst first.
+    async fn preflight(&self, cluster: &Cluster) -> Result<Vec<Finding>, DriverError>;
+
+    /// Returns the size and the free bytes of the fullest disk with data of nodes.
+    async fn disk(&self) -> Result<Capacity, DriverError>;
 
     /// Prepares the bundle's images for nodes that are created from now on. Without a bundle, nodes start with the
     /// images that they have.
     async fn prepare_images(&self) -> Result<(), DriverError>;
+
+    /// Gives other machines what they lack of an asset directory, and of the bundle. This machine has both.
+    async fn distribute(
+        &self,
+        _assets: &Utf8Path,
+        _with_bundle: bool,
+        _: Listener<'_>,
+    ) -> Result<(), DriverError> {
+        Ok(())
+    }
 
     /// Returns the names of a running node's images. Those of a bundle have one with the tag, and one with the digest.
     async fn images(&self, node: &NodeId) -> Result<BTreeSet<String>, DriverError>;
@@ -138,6 +157,36 @@ impl DriverError {
     pub fn new(operation: impl Into<String>, source: impl Into<Cause>) -> Self {
         Self { operation: operation.into(), source: source.into() }
     }
+
+    pub fn is_unreachable(&self) -> bool {
+        self.source.is::<Unreachable>()
+    }
+}
+
+/// Maps an error to "failed to OPERATION `NAME`".
+fn failed<E: Into<Cause>>(operation: &str, name: &str) -> impl FnOnce(E) -> DriverError + use<E> {
+    let operation = format!("{operation} `{name}`");
+    move |source| DriverError::new(operation, source)
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("machine `{machine}` cannot be reached: {reason}")]
+pub struct Unreachable {
+    pub machine: String,
+    pub reason: String,
+}
+
+/// Returns the nodes of a cluster with their states. Skips those on machines that cannot be reached.
+pub async fn reachable_nodes(
+    driver: &dyn Driver,
+    cluster: &str,
+) -> Result<Vec<(NodeId, ContainerState)>, DriverError> {
+    let state = async |name| {
+        let node = NodeId::new(cluster, name);
+        driver.state(&node).await.map(|state| (node, state))
+    };
+    let states = futures::future::join_all(driver.nodes(cluster).await?.into_iter().map(state)).await;
+    states.into_iter().filter(|state| !state.as_ref().is_err_and(DriverError::is_unreachable)).collect()
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -170,6 +219,19 @@ pub struct ClusterSpec {
     /// The interfaces from which connections may be forwarded to nodes on a bridge. The agents choose the ports.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub publish: Vec<String>,
+    /// Set if the cluster has `machines`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tunnel: Option<Tunnel>,
+}
+
+/// What joins a machine's bridge to those of the cluster's other machines.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tunnel {
+    /// For UDP, the same on all machines.
+    pub port: u16,
+    /// The address at which the others reach this machine.
+    pub address: Option<IpAddr>,
+    pub peers: Vec<IpAddr>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -268,42 +330,6 @@ pub struct Mount {
     pub host: Utf8PathBuf,
     pub node: Utf8PathBuf,
     pub writable: bool,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NodeFile {
-    /// An absolute path below one of [`PERSISTENT`].
-    pub path: Utf8PathBuf,
-    pub content: FileContent,
-}
-
-#[derive(Clone, PartialEq, Eq)]
-pub enum FileContent {
-    Regular {
-        bytes: Vec<u8>,
-        mode: u32,
-    },
-    Link(Utf8PathBuf),
-    /// The content of a large file of this machine. Only root in the node reads the copy.
-    CopyOf(Utf8PathBuf),
-}
-
-impl FileContent {
-    /// A file that only root in the node reads.
-    pub fn private(bytes: impl Into<Vec<u8>>) -> Self {
-        Self::Regular { bytes: bytes.into(), mode: 0o600 }
-    }
-}
-
-/// Hides the bytes: keys are among them.
-impl fmt::Debug for FileContent {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Regular { bytes, mode } => write!(f, "{} bytes, mode {mode:o}", bytes.len()),
-            Self::CopyOf(file) => write!(f, "copy of {file}"),
-            Self::Link(target) => write!(f, "link to {target}"),
-        }
-    }
 }
 
 /// The input and output of a program in a node.

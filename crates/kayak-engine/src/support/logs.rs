@@ -28,7 +28,12 @@ pub(super) async fn collect(
     archive: &mut Archive,
 ) -> io::Result<()> {
     let Some(var) = driver.directory(node, "/var".into()) else {
-        archive.add_error(&format!("{below}/logs"), "the node's disk is not on this machine");
+        // The directories of another machine cannot be listed.
+        for unit in ["agent", "containerd", "kubelet"] {
+            let log = driver.get(node, format!("{LOG_DIR}/{unit}.log").as_str().into()).await;
+            let log = log.map_err(|error| chain(&error)).and_then(|log| Ok(log.ok_or("there is none")?));
+            archive.put(&format!("{below}/logs/kayak/{unit}.log"), log)?;
+        }
         return Ok(());
     };
     let mut logs = Vec::new();

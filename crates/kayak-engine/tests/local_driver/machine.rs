@@ -44,6 +44,7 @@ impl Machine {
         let subnet = self.subnet;
         ClusterSpec {
             publish: Vec::new(),
+            tunnel: None,
             name: self.cluster.clone(),
             image: self.image.clone(),
             network: ClusterNetwork::Bridge {

@@ -10,7 +10,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 use kayak_core::cluster::{Cluster, MachineFacts};
 use kayak_core::paths::{BINARY, BINARY_DIR};
 use kayak_core::plan::ContainerState;
-use kayak_core::preflight::Machine;
+use kayak_core::preflight::{Capacity, Finding};
 use kayak_engine::driver::{
     Cause, ClusterSpec, Comparison, Driver, DriverError, ExecIo, NodeFile, NodeId, NodeSpec, PERSISTENT,
 };
@@ -40,8 +40,12 @@ impl Driver for SimDriver {
         Ok(facts())
     }
 
-    async fn machine(&self, _: &Cluster) -> Machine {
+    async fn preflight(&self, _: &Cluster) -> Result<Vec<Finding>, DriverError> {
         panic!("reconciling needs no preflight checks")
+    }
+
+    async fn disk(&self) -> Result<Capacity, DriverError> {
+        panic!("reconciling does not inspect the disk")
     }
 
     async fn prepare_images(&self) -> Result<(), DriverError> {

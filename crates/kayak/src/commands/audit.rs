@@ -9,7 +9,6 @@ use serde_json::json;
 
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::preflight::require_root;
 use crate::report::{self, Output};
 use crate::status_text;
 
@@ -24,12 +23,12 @@ pub struct AuditArgs {
 }
 
 pub fn run(cx: &Context, args: &AuditArgs) -> Result<ExitCode, CommandError> {
-    require_root()?;
+    cx.require_access()?;
     if args.cis {
         return cis::run(cx);
     }
     let cluster = asset_dir::read(&cx.dirs.assets(&cx.cluster_name()?))?.cluster;
-    let audit = block_on(async { Ok(look(&cluster, cx.driver()?.as_ref()).await?) })?;
+    let audit = block_on(async { Ok(look(&cluster, cx.driver().as_ref()).await?) })?;
     let Audit { findings, guarded, services } = &audit;
     match cx.output {
         Output::Json => {

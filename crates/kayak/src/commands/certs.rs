@@ -12,7 +12,6 @@ use crate::args::{ConfigArgs, RunArgs};
 use crate::configuration::{Configuration, Rendering};
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::preflight::require_root;
 use crate::report::{self, Output};
 use crate::session::{Session, require_own};
 
@@ -58,7 +57,7 @@ struct RotateArgs {
 }
 
 pub fn run(cx: &Context, args: &CertsArgs) -> Result<ExitCode, CommandError> {
-    require_root()?;
+    cx.require_access()?;
     let name = cx.cluster_name()?;
     match &args.command {
         None => list(cx, &name),
@@ -147,6 +146,7 @@ fn rotate(cx: &Context, name: &str, args: &RotateArgs) -> Result<ExitCode, Comma
     }
     let done = Rotation { step, done: Some(OffsetDateTime::now_utc().unix_timestamp()) };
     keystore::record_rotation(&directory, step.next().map(|_| done))?;
+    cx.publish_assets(name)?;
     let (number, next) = result(step);
     report::result(cx.output, &json!({ "step": number, "of": 3 }), &format!("step {number} of 3: {next}"))?;
     Ok(ExitCode::SUCCESS)

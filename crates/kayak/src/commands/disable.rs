@@ -5,12 +5,14 @@ use serde_json::json;
 use crate::boot::remove_units;
 use crate::context::Context;
 use crate::error::CommandError;
-use crate::preflight::require_root;
 use crate::report;
 
 pub fn run(cx: &Context) -> Result<ExitCode, CommandError> {
-    require_root()?;
+    cx.require_access()?;
     let name = cx.cluster_name()?;
+    if let Some(machines) = cx.machines() {
+        return super::enable::on_machines(cx, &machines, &name, false);
+    }
     let _lock = cx.lock(&name)?;
     let removed = remove_units(&cx.dirs, &name)?;
     let result = if removed.is_empty() { "was not enabled" } else { "no longer starts at boot" };

@@ -6,13 +6,13 @@ use kayak_core::paths::ACTING_FILE;
 use kayak_core::plan::{ContainerState, Fact};
 use kayak_engine::cluster::ClusterHandle;
 use kayak_engine::driver::{Comparison, Leftover, NodeId};
+use kayak_engine::preflight::is_root;
 use kayak_engine::{asset_dir, remote};
 use serde_json::json;
 
 use crate::boot::remove_units;
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::preflight::require_root;
 use crate::report::{self, Output, Progress};
 use crate::session::confirm;
 
@@ -28,21 +28,46 @@ pub struct DownArgs {
     /// Do not ask
     #[arg(short, long)]
     yes: bool,
+
+    /// With `machines`: continue without those that cannot be reached; they keep their nodes and keys
+    #[arg(long)]
+    skip_unreachable: bool,
+
+    /// With `machines`: remove only what is on this machine, such as your copy of the keys, or nodes that were replaced
+    #[arg(long, conflicts_with = "skip_unreachable")]
+    this_machine: bool,
 }
 
 pub fn run(cx: &Context, args: &DownArgs) -> Result<ExitCode, CommandError> {
-    require_root()?;
     let name = cx.cluster_name_or("kayak")?;
+    if !args.this_machine {
+        cx.require_access()?;
+    } else if !is_root() {
+        return forget(cx, &name, args.yes);
+    }
+    match cx.machines() {
+        Some(machines) if args.skip_unreachable => drop(machines.give_up(None)),
+        _ => {
+            cx.require_all_machines().map_err(|error| error.hint("`--skip-unreachable` removes the rest"))?;
+        }
+    }
+    let was_known = cx.dirs.cluster(&name).exists();
     crate::volumes::print_deleted(cx, &name, |_| true);
-    confirm(args.yes, &format!("Remove cluster `{name}` with all its data, keys included?"))?;
+    let machines =
+        cx.machines().map(|it| it.placements().into_iter().map(|machine| machine.name).collect::<Vec<_>>());
+    let from = machines.as_ref().map(|names| format!(" from {}", names.join(", "))).unwrap_or_default();
+    confirm(args.yes, &format!("Remove cluster `{name}`{from} with all its data, keys included?"))?;
     let _lock = cx.lock(&name)?;
     let joined = block_on(joined(cx, &name))?;
-    if joined.as_ref().is_none_or(|(_, there)| *there != Fact::Known(false)) {
+    if machines.is_none() && joined.as_ref().is_none_or(|(_, there)| *there != Fact::Known(false)) {
         block_on(require_no_controller(cx, &name))?;
     }
     let progress = Progress::new(cx.output);
-    remove_units(&cx.dirs, &name)?;
-    let found = block_on(async { Ok(cx.driver()?.teardown(&name).await?) })?;
+    if machines.is_none() {
+        remove_units(&cx.dirs, &name)?;
+    }
+    let found = block_on(async { Ok(cx.driver().teardown(&name).await?) })?;
+    cx.dirs.remove_unused_cache()?;
     progress.finish();
     if cx.output == Output::Json {
         report::json(&json!({ "removed": name, "differences": found }))?;
@@ -53,7 +78,8 @@ pub fn run(cx: &Context, args: &DownArgs) -> Result<ExitCode, CommandError> {
     }
     if cx.output == Output::Text {
         match joined {
-            None => report::note(&format!("cluster `{name}` is gone")),
+            None if was_known => report::note(&format!("cluster `{name}` is gone")),
+            None => report::note(&format!("nothing of cluster `{name}` is on this machine")),
             Some((node, Fact::Known(false))) => {
                 report::note(&format!(
                     "node `{node}` is removed from this machine; its cluster had removed it before"
@@ -68,6 +94,15 @@ pub fn run(cx: &Context, args: &DownArgs) -> Result<ExitCode, CommandError> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Removes a user's copy of a cluster's keys and configuration. The cluster stays.
+fn forget(cx: &Context, cluster: &str, yes: bool) -> Result<ExitCode, CommandError> {
+    let directory = cx.dirs.cluster(&cx.cluster_name()?);
+    confirm(yes, &format!("Remove your copy of the keys of cluster `{cluster}`?"))?;
+    fs_err::remove_dir_all(&directory)?;
+    report::result(cx.output, &json!({ "removed": cluster }), &format!("removed {directory}"))?;
+    Ok(ExitCode::SUCCESS)
+}
+
 /// Returns the node with which this machine has joined another's cluster, and whether that cluster still has it.
 async fn joined(cx: &Context, cluster: &str) -> Result<Option<(String, Fact<bool>)>, CommandError> {
     // Damaged assets must not prevent the removal.
@@ -76,7 +111,7 @@ async fn joined(cx: &Context, cluster: &str) -> Result<Option<(String, Fact<bool
         return Ok(None);
     };
     let node = node.name.clone();
-    let there = match ClusterHandle::new(assets, cx.driver()?).await {
+    let there = match ClusterHandle::new(assets, cx.driver()).await {
         Ok(cluster) => remote::still_there(&cluster, &node).await,
         Err(error) => Fact::Unknown(chain(&error)),
     };
@@ -85,7 +120,7 @@ async fn joined(cx: &Context, cluster: &str) -> Result<Option<(String, Fact<bool
 
 /// Refuses to remove a node that is a controller of another machine's cluster: etcd would lose a member.
 async fn require_no_controller(cx: &Context, cluster: &str) -> Result<(), CommandError> {
-    let driver = cx.driver()?;
+    let driver = cx.driver();
     for name in driver.nodes(cluster).await? {
         let node = NodeId::new(cluster, name);
         let runs = driver.state(&node).await? == ContainerState::Running;

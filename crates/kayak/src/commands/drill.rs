@@ -17,7 +17,6 @@ use crate::args::RunArgs;
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
 use crate::kubectl;
-use crate::preflight::require_root;
 use crate::report::{self, Output, Progress};
 use crate::session::{Session, confirm, require_own};
 
@@ -74,7 +73,7 @@ fn fault() -> impl clap::builder::TypedValueParser<Value = &'static Fault> {
 }
 
 pub fn run(cx: &Context, args: &DrillArgs) -> Result<ExitCode, CommandError> {
-    require_root()?;
+    cx.require_access()?;
     let name = cx.cluster_name()?;
     require_own(cx, &name)?;
     if args.faults.is_empty() && !args.all {

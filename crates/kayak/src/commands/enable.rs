@@ -2,12 +2,12 @@ use std::process::ExitCode;
 
 use kayak_core::boot::Init;
 use kayak_engine::asset_dir;
+use kayak_engine::driver::machines::Machines;
 use serde_json::json;
 
-use crate::boot::Unit;
-use crate::context::Context;
+use crate::boot::{Unit, running_init};
+use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::preflight::require_root;
 use crate::report::{self, Output};
 
 /// Start the cluster at boot
@@ -16,6 +16,8 @@ use crate::report::{self, Output};
 /// multi-user.target.wants; with OpenRC, /etc/init.d/kayak-NAME and a link in /etc/runlevels/default. The service runs
 /// `kayak resume` and `kayak stop` from a copy of this program in the cluster's directory: `kayak upgrade` replaces the
 /// copy. This command does not start or stop the cluster. `kayak disable` removes the service.
+///
+/// With `machines`, each one gets a service that starts its own nodes. Docker and Podman need none.
 #[derive(clap::Args)]
 pub struct EnableArgs {
     /// The init system of this machine; detected by default
@@ -32,12 +34,14 @@ fn init(name: &str) -> Result<Init, String> {
 }
 
 pub fn run(cx: &Context, args: &EnableArgs) -> Result<ExitCode, CommandError> {
-    require_root()?;
+    cx.require_access()?;
     let name = cx.cluster_name()?;
     // Fails now instead of at every boot if the cluster cannot be resumed.
     asset_dir::read(&cx.dirs.assets(&name))?;
-    let detected = || Init::ALL.into_iter().find(|init| init.runtime_directory().is_dir());
-    let Some(init) = args.init.or_else(detected) else {
+    if let Some(machines) = cx.machines() {
+        return on_machines(cx, &machines, &name, true);
+    }
+    let Some(init) = args.init.or_else(running_init) else {
         return Err(CommandError::usage("neither systemd nor OpenRC is running; nothing was changed")
             .hint(format!("let your init system run `kayak --cluster {name} resume` at boot"))
             .hint("if systemd or OpenRC will run later, name it with `--init`"));
@@ -54,5 +58,28 @@ pub fn run(cx: &Context, args: &EnableArgs) -> Result<ExitCode, CommandError> {
             }
         }
     }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Enables or disables a cluster on all of its machines.
+pub(super) fn on_machines(
+    cx: &Context,
+    machines: &Machines,
+    name: &str,
+    is_enabled: bool,
+) -> Result<ExitCode, CommandError> {
+    cx.require_all_machines()?;
+    let _lock = cx.lock(name)?;
+    let changed = block_on(async { Ok(machines.set_enabled(is_enabled).await?) })?;
+    let lines = changed
+        .iter()
+        .flat_map(|(machine, paths)| paths.iter().map(move |path| format!("\n{machine}: {path}")));
+    let (result, verb) = if is_enabled { ("will start", "written") } else { ("no longer starts", "removed") };
+    let message = if changed.is_empty() {
+        format!("the containers of cluster `{name}` start at boot unless you stop them with `docker stop`")
+    } else {
+        format!("cluster `{name}` {result} at boot{}", lines.collect::<String>())
+    };
+    report::result(cx.output, &json!({ "cluster": name, verb: changed }), &message)?;
     Ok(ExitCode::SUCCESS)
 }

@@ -1,18 +1,14 @@
 mod adopt;
 
-use std::net::SocketAddr;
-use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
 
 use kayak_agent::etcd::Members;
-use kayak_core::ports::ETCD_CLIENT_PORT;
 use kayak_engine::status::{self, EtcdReport};
 use serde_json::json;
 
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
 use crate::etcd;
-use crate::preflight::require_root;
 use crate::report::{self, Output, Progress};
 use crate::session::running_cluster;
 use crate::status_text::{self, megabytes};
@@ -50,14 +46,14 @@ pub fn run(cx: &Context, command: &EtcdCommand) -> Result<ExitCode, CommandError
         EtcdCommand::Members => report::all(&status_text::etcd(&etcd_report(cx)?)),
         EtcdCommand::Defrag => defragment(cx)?,
         EtcdCommand::MoveLeader { node } => move_leader(cx, node.as_deref())?,
-        EtcdCommand::Ctl { arguments } => return Err(etcdctl(cx, arguments)?.exec().into()),
+        EtcdCommand::Ctl { arguments } => return Ok(cx.hand_over(etcdctl(cx, arguments)?)?),
         EtcdCommand::Adopt(args) => adopt::run(cx, args)?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
 fn etcd_report(cx: &Context) -> Result<EtcdReport, CommandError> {
-    require_root()?;
+    cx.require_access()?;
     block_on(async { Ok(status::report(&cx.open(&cx.cluster_name()?).await?).await?.etcd) })
 }
 
@@ -124,11 +120,7 @@ fn etcdctl(cx: &Context, arguments: &[String]) -> Result<Command, CommandError> 
         addresses.retain(|node, _| *node == best);
     }
     if !arguments.iter().any(|word| word.starts_with("--endpoints")) {
-        command.args(
-            addresses
-                .into_values()
-                .map(|ip| format!("--endpoints=https://{}", SocketAddr::new(ip, ETCD_CLIENT_PORT))),
-        );
+        command.args(addresses.into_values().map(|address| format!("--endpoints=https://{address}")));
     }
     command.args(arguments);
     Ok(command)

@@ -5,13 +5,12 @@ use camino::Utf8PathBuf;
 use kayak_core::paths::ACTING_FILE;
 use kayak_core::plan::ContainerState;
 use kayak_engine::asset_dir;
-use kayak_engine::driver::{Driver, NodeId};
+use kayak_engine::driver::{Driver, NodeId, reachable_nodes};
 use kayak_engine::images::{self, Images, Source, docker};
 use serde::Serialize;
 
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::preflight::require_root;
 use crate::report::{self, Output, Progress};
 
 #[derive(clap::Subcommand)]
@@ -58,7 +57,7 @@ struct Loaded {
 }
 
 pub fn run(cx: &Context, command: ImageCommand) -> Result<ExitCode, CommandError> {
-    require_root()?;
+    cx.require_access()?;
     let cluster = cx.cluster_name()?;
     cx.require_running(&cluster)?;
     match command {
@@ -94,7 +93,7 @@ fn load(cx: &Context, cluster: &str, args: LoadArgs) -> Result<(), CommandError>
 }
 
 async fn load_into_nodes(cx: &Context, cluster: &str, images: &Images) -> Result<Loaded, CommandError> {
-    let driver = cx.driver()?;
+    let driver = cx.driver();
     // Nodes of a machine that joined are workers until a controller's label makes them controllers.
     let has_joined = asset_dir::read(&cx.dirs.assets(cluster))?.cluster.joined.is_some();
     let mut loaded = Loaded { images: Vec::new(), nodes: Vec::new(), served: !has_joined };
@@ -107,7 +106,7 @@ async fn load_into_nodes(cx: &Context, cluster: &str, images: &Images) -> Result
 }
 
 fn list(cx: &Context, cluster: &str) -> Result<(), CommandError> {
-    let places = block_on(async { places(cx.driver()?.as_ref(), cluster).await })?;
+    let places = block_on(async { places(cx.driver().as_ref(), cluster).await })?;
     match cx.output {
         Output::Json => report::json(&places)?,
         Output::Text => {
@@ -120,7 +119,7 @@ fn list(cx: &Context, cluster: &str) -> Result<(), CommandError> {
 
 fn remove(cx: &Context, cluster: &str, names: &[String]) -> Result<(), CommandError> {
     let nodes = block_on(async {
-        let driver = cx.driver()?;
+        let driver = cx.driver();
         let places = places(driver.as_ref(), cluster).await?;
         if let Some(unknown) = names.iter().find(|name| !places.contains_key(*name)) {
             let error = CommandError::usage(format!("no running node has a loaded image `{unknown}`"));
@@ -136,14 +135,8 @@ fn remove(cx: &Context, cluster: &str, names: &[String]) -> Result<(), CommandEr
 }
 
 async fn running(driver: &dyn Driver, cluster: &str) -> Result<Vec<NodeId>, CommandError> {
-    let mut running = Vec::new();
-    for name in driver.nodes(cluster).await? {
-        let node = NodeId::new(cluster, name);
-        if driver.state(&node).await? == ContainerState::Running {
-            running.push(node);
-        }
-    }
-    Ok(running)
+    let nodes = reachable_nodes(driver, cluster).await?.into_iter();
+    Ok(nodes.filter(|(_, state)| *state == ContainerState::Running).map(|(node, _)| node).collect())
 }
 
 /// Returns the names of the running nodes that have each loaded image.

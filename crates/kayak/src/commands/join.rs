@@ -138,7 +138,7 @@ pub fn run(cx: &Context, args: &JoinArgs) -> Result<ExitCode, CommandError> {
     let token = given_token(args)?;
     let (join_client, facts) = block_on(async {
         let client = JoinClient::open(address, &token, &args.ca_hash, args.controller).await?;
-        Ok((client, cx.driver()?.facts().await?))
+        Ok((client, cx.driver().facts().await?))
     })?;
     let minor = join_client.invitation.config.kubernetes.as_deref();
     let images = images(minor)?;
@@ -182,7 +182,7 @@ pub fn run(cx: &Context, args: &JoinArgs) -> Result<ExitCode, CommandError> {
         Ok(rendering) => rendering,
         Err(refused) => {
             // Only the lock has written anything yet.
-            block_on(async { Ok(cx.driver()?.teardown(&joining.cluster).await?) })?;
+            block_on(async { Ok(cx.driver().teardown(&joining.cluster).await?) })?;
             return Err(refused);
         }
     };

@@ -13,7 +13,6 @@ use crate::atomic_write;
 use crate::context::Context;
 use crate::error::CommandError;
 use crate::invoking_user::InvokingUser;
-use crate::preflight::require_root;
 use crate::report::{self, Output};
 
 /// Add the cluster to your kubeconfig, or create a kubeconfig for another user
@@ -64,7 +63,7 @@ pub fn run(cx: &Context, args: &KubeconfigArgs) -> Result<ExitCode, CommandError
     if args.remove {
         return remove(cx);
     }
-    require_root()?;
+    cx.require_access()?;
     let cluster = cx.cluster_name()?;
     let path = cx.kubeconfig(&cluster)?;
     if args.path {
@@ -81,6 +80,11 @@ pub fn run(cx: &Context, args: &KubeconfigArgs) -> Result<ExitCode, CommandError
         Some(server) => entry.with_server(&url(cx, &cluster, server)?),
         None => entry,
     };
+    if args.server.is_none() && cx.machines().is_some() && cx.output == Output::Text {
+        report::note(
+            "only the cluster's machines reach this address; on others, use `--server 127.0.0.1` and `kayak forward`",
+        );
+    }
     if args.user.is_given() {
         return user::run(cx, &cluster, &admin, entry, &args.user);
     }

@@ -1,10 +1,8 @@
-use std::os::unix::process::CommandExt as _;
 use std::process::ExitCode;
 
 use crate::context::Context;
 use crate::error::CommandError;
 use crate::kubectl::{self, KubectlError};
-use crate::preflight::require_root;
 
 /// Run the bundle's kubectl as the cluster's administrator
 #[derive(clap::Args)]
@@ -16,9 +14,14 @@ pub struct KubectlArgs {
 }
 
 pub fn run(cx: &Context, args: &KubectlArgs) -> Result<ExitCode, CommandError> {
-    require_root()?;
+    if let Ok(name) = cx.cluster_name() {
+        cx.choose_with(&name, None, true)?;
+    }
+    cx.require_access()?;
     let name = cx.cluster_name()?;
-    cx.require_running(&name)?;
-    let source = kubectl::command(cx, &name, &args.arguments)?.exec();
-    Err(KubectlError::Run(source).into())
+    // Asking all machines would take as long as the slowest one.
+    if cx.machines().is_none_or(|machines| !machines.has_open_connection()) {
+        cx.require_running(&name)?;
+    }
+    Ok(cx.hand_over(kubectl::command(cx, &name, &args.arguments)?).map_err(KubectlError::Run)?)
 }

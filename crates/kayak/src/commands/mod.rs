@@ -1,5 +1,6 @@
 //! One module per command: its arguments, whose doc comments are the help text, and the function that runs it.
 
+pub mod admin;
 pub mod audit;
 pub mod backup;
 pub mod bundle;
@@ -12,11 +13,13 @@ pub mod down;
 pub mod drill;
 pub mod enable;
 pub mod etcd;
+pub mod forward;
 pub mod image;
 pub mod inside;
 pub mod join;
 pub mod kubeconfig;
 pub mod kubectl;
+pub mod machine;
 pub mod man;
 pub mod monitoring;
 pub mod node;

@@ -8,7 +8,6 @@ use serde_json::json;
 
 use crate::context::Context;
 use crate::error::CommandError;
-use crate::preflight::require_root;
 use crate::report::{self, Output};
 
 /// Print the scrape configuration and alert rules for a Prometheus in the cluster
@@ -28,7 +27,7 @@ pub struct MonitoringArgs {
 const CONFIG_FILE: &str = "prometheus.yml";
 
 pub fn run(cx: &Context, args: &MonitoringArgs) -> Result<ExitCode, CommandError> {
-    require_root()?;
+    cx.require_access()?;
     let config = asset_dir::read(&cx.dirs.assets(&cx.cluster_name()?))?.cluster.config;
     let Some(namespace) = &config.metrics.prometheus_namespace else {
         return Err(CommandError::usage("the nodes do not serve metrics for Prometheus")

@@ -11,7 +11,6 @@ use tokio::io::AsyncRead;
 
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::preflight::require_root;
 use kayak_core::paths::{BINARY, LOG_DIR};
 
 #[derive(clap::Subcommand)]
@@ -75,7 +74,7 @@ pub enum NodeCommand {
 }
 
 pub fn run(cx: &Context, command: NodeCommand) -> Result<ExitCode, CommandError> {
-    require_root()?;
+    cx.require_access()?;
     let words = |words: &[&str]| words.iter().map(|&w| w.to_owned()).collect::<Vec<_>>();
     match command {
         NodeCommand::Logs { node, unit, follow, tail } => {
@@ -107,17 +106,22 @@ pub fn run(cx: &Context, command: NodeCommand) -> Result<ExitCode, CommandError>
 
 /// The standard input of a program in a node.
 #[derive(Clone, Copy)]
-enum Input {
+pub(super) enum Input {
     /// Leaves kayak's own input to a script that runs kayak in a loop over it.
     None,
     Inherited,
     Terminal,
 }
 
-fn exec(cx: &Context, node: &str, command: &[String], input: Input) -> Result<ExitCode, CommandError> {
+pub(super) fn exec(
+    cx: &Context,
+    node: &str,
+    command: &[String],
+    input: Input,
+) -> Result<ExitCode, CommandError> {
     let id = NodeId::new(cx.cluster_name()?, node);
     let code = block_on(async {
-        let driver = cx.driver()?;
+        let driver = cx.driver();
         let (mut nothing, mut inherited) = (tokio::io::empty(), tokio::io::stdin());
         let stdin: &mut (dyn AsyncRead + Send + Unpin) = match input {
             Input::Terminal => return Ok(driver.exec(&id, command, ExecIo::Terminal).await?),

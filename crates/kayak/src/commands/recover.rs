@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_core::assets::{Assets, CLUSTER_FILE, Content};
-use kayak_core::plan::{ContainerState, EtcdData, Named, NotLost, Recover, survivor};
+use kayak_core::plan::{ContainerState, DataSeen, EtcdData, Named, NotLost, Recover, survivor};
 use kayak_engine::cluster::ClusterHandle;
 use kayak_engine::driver::NodeId;
 use kayak_engine::reconcile::decide;
@@ -16,7 +16,6 @@ use crate::configuration::Rendering;
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
 use crate::plan::print;
-use crate::preflight::require_root;
 use crate::report::{self, Output};
 use crate::session::{Session, confirm, require_own};
 
@@ -79,8 +78,19 @@ impl RecoverArgs {
     }
 
     /// Returns the data that etcd continues with, unless a majority of its members has it.
-    async fn etcd_data(&self, cluster: &ClusterHandle) -> Result<Option<EtcdData>, CommandError> {
-        let controllers = kayak_engine::recover::controllers(cluster).await?;
+    /// `former` are the nodes of lost machines that have left the configuration.
+    async fn etcd_data(
+        &self,
+        cluster: &ClusterHandle,
+        former: &[String],
+    ) -> Result<Option<EtcdData>, CommandError> {
+        let mut controllers = kayak_engine::recover::controllers(cluster).await?;
+        let lost = former.iter().filter(|node| self.lost.contains(node));
+        controllers.extend(lost.map(|node| DataSeen {
+            node: node.clone(),
+            is_remote: false,
+            has_data: true,
+        }));
         if let Some(path) = &self.etcd_data {
             let file = if path.is_dir() { path.join(DATABASE) } else { path.clone() };
             if !file.is_file() {
@@ -103,7 +113,7 @@ impl RecoverArgs {
 }
 
 pub fn run(cx: &Context, args: &RecoverArgs) -> Result<ExitCode, CommandError> {
-    require_root()?;
+    cx.require_access()?;
     let dir = match &args.assets {
         Some(dir) => dir.clone(),
         None => cx.dirs.assets(&cx.cluster_name()?),
@@ -120,11 +130,13 @@ pub fn run(cx: &Context, args: &RecoverArgs) -> Result<ExitCode, CommandError> {
     }
     let session = Session::begin(cx, &assets.cluster, &args.run)?;
     let kept = cx.dirs.assets(&name);
+    let former = cx.machines().map(|machines| machines.give_up(Some(&args.lost))).unwrap_or_default();
     let named = block_on(async {
         require_same_cluster(cx, &assets, &dir, &kept).await?;
-        let cluster = ClusterHandle::new(assets, cx.driver()?).await?;
+        let cluster = ClusterHandle::new(assets, cx.driver()).await?;
+        let etcd = args.etcd_data(&cluster, &former).await?;
         let recover =
-            Recover { stays: args.temporary, etcd: args.etcd_data(&cluster).await?, ..Recover::default() };
+            Recover { stays: args.temporary, etcd, former_nodes: former.clone(), ..Recover::default() };
         let revert = args.revert.iter().cloned().collect();
         let named = Named { revert, recover: Some(recover), ..Named::keeping_programs() };
         if !args.yes {
@@ -138,7 +150,7 @@ pub fn run(cx: &Context, args: &RecoverArgs) -> Result<ExitCode, CommandError> {
     let rendering = Rendering::kept(asset_dir::read(&dir)?)?;
     if !args.temporary {
         let code = session.bring_up(rendering, &named, None)?;
-        block_on(forget_remote(cx, &name, &args.lost))?;
+        block_on(forget_remote(cx, &name, &args.lost, &former))?;
         return Ok(code);
     }
     if session.reconcile(rendering, &named, None)? && cx.output == Output::Text {
@@ -149,10 +161,20 @@ pub fn run(cx: &Context, args: &RecoverArgs) -> Result<ExitCode, CommandError> {
 }
 
 /// Removes lost controllers of other machines from the cluster. Those of this machine were created again.
-async fn forget_remote(cx: &Context, name: &str, lost: &[String]) -> Result<(), CommandError> {
+async fn forget_remote(
+    cx: &Context,
+    name: &str,
+    lost: &[String],
+    former: &[String],
+) -> Result<(), CommandError> {
     let cluster = cx.open(name).await?;
-    for node in lost.iter().filter(|lost| !cluster.assets.cluster.nodes.iter().any(|own| own.name == **lost))
-    {
+    for node in former {
+        cluster.driver.remove(&cluster.node_id(node)).await?;
+    }
+    let is_own = |node: &String| {
+        former.contains(node) || cluster.assets.cluster.nodes.iter().any(|own| own.name == *node)
+    };
+    for node in lost.iter().filter(|node| !is_own(node)) {
         remote::remove_lost(&cluster, node).await?;
         report::note(&format!(
             "node `{node}` is removed; `kayak down` on its machine removes the rest, if it ever returns"
@@ -194,7 +216,7 @@ async fn require_same_cluster(
             return Err(refused(&format!("`{root}` differs from the one in `{kept}/tls`")));
         }
     }
-    let driver = cx.driver()?;
+    let driver = cx.driver();
     for node in &assets.cluster.nodes {
         let id = NodeId::new(assets.cluster.name(), &node.name);
         if driver.state(&id).await? == ContainerState::Absent {

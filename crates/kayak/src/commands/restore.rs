@@ -5,6 +5,7 @@ use kayak_agent::etcd::Members;
 use kayak_core::access;
 use kayak_core::backup::{Changes, Index, Origin};
 use kayak_core::cluster::Cluster;
+use kayak_core::config::Config;
 use kayak_core::pki::Authority;
 use kayak_core::plan::{EtcdData, Named, Recover};
 use kayak_engine::cluster::ClusterHandle;
@@ -79,7 +80,7 @@ pub fn run(cx: &Context, args: &RestoreArgs) -> Result<ExitCode, CommandError> {
     let (rendering, named) = block_on(async {
         let rendering = render(cx, &configuration, &backup).await?;
         let named = named(&rendering.assets.cluster, &backup);
-        let cluster = ClusterHandle::new(rendering.assets.clone(), cx.driver()?).await?;
+        let cluster = ClusterHandle::new(rendering.assets.clone(), cx.driver()).await?;
         // Refuses unsafe plans before the question.
         decide(&cluster, &cx.dirs.assets(name), &BTreeMap::new(), &named).await?;
 
@@ -128,6 +129,11 @@ async fn configuration(
     }
     let name = cx.cluster.as_ref().unwrap_or(&origin.cluster);
     let name = kayak_core::config::cluster_name(name).map_err(CommandError::usage)?;
+    cx.choose(&name, None)?;
+    // The backup's machines may still have the cluster, with a newer configuration.
+    if let (false, Ok(saved)) = (cx.dirs.assets(&name).exists(), Config::parse(&origin.configuration)) {
+        cx.choose(&name, Some(&Config { name: name.clone(), ..saved }))?;
+    }
     // The API may be the part that is lost.
     let text = asset_dir::read_cluster(&cx.dirs.assets(&name))?
         .map_or_else(|| origin.configuration.clone(), |kept| kept.source);

@@ -1,10 +1,11 @@
 use std::process::ExitCode;
 
+use futures::future::try_join_all;
 use kayak_core::assets::{Assets, Content};
 use kayak_core::paths::{ACTING_FILE, KUBELET_PKI};
-use kayak_core::plan::Named;
+use kayak_core::plan::{ContainerState, Named};
 use kayak_core::ports::API_PORT;
-use kayak_engine::driver::NodeId;
+use kayak_engine::driver::{NodeId, reachable_nodes};
 use kayak_engine::join::tokens::ca_hash;
 use kayak_engine::keystore;
 use time::OffsetDateTime;
@@ -13,7 +14,6 @@ use crate::args::RunArgs;
 use crate::configuration::Configuration;
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::preflight::require_root;
 use crate::session::{apply, bring_up_kept};
 
 /// Start a stopped cluster again, as it was last brought up; a running one is left alone
@@ -26,11 +26,16 @@ pub struct ResumeArgs {
 }
 
 pub fn run(cx: &Context, args: &ResumeArgs) -> Result<ExitCode, CommandError> {
-    require_root()?;
+    cx.require_access()?;
     let directory = cx.dirs.assets(&cx.cluster_name()?);
     let assets = block_on(cx.assets(&directory))?;
     let kept = &assets.cluster;
-    let facts = block_on(async { Ok(cx.driver()?.facts().await?) })?;
+    if let Err(error) = cx.require_all_machines()
+        && start_reachable(cx, kept.name())?
+    {
+        return Err(error.hint("the nodes of the other machines were started"));
+    }
+    let facts = block_on(async { Ok(cx.driver().facts().await?) })?;
     // An interface without an address, such as that of a VPN, may get it later.
     let has_moved = kept.at_current_addresses(&facts).is_ok_and(|now| now.nodes != kept.nodes);
     if kept.joined.is_some() {
@@ -48,12 +53,24 @@ pub fn run(cx: &Context, args: &ResumeArgs) -> Result<ExitCode, CommandError> {
     bring_up_kept(cx, &directory, &Named::keeping_programs(), &args.run)
 }
 
+/// Starts nodes from their disks, as their machines do at boot: no plan can be made without all machines. Returns whether any
+/// was stopped.
+fn start_reachable(cx: &Context, cluster: &str) -> Result<bool, CommandError> {
+    let (_lock, driver) = (cx.lock(cluster)?, cx.driver());
+    block_on(async {
+        let mut nodes = reachable_nodes(driver.as_ref(), cluster).await?;
+        nodes.retain(|(_, state)| *state == ContainerState::Stopped);
+        try_join_all(nodes.iter().map(|(node, _)| driver.start(node))).await?;
+        Ok(!nodes.is_empty())
+    })
+}
+
 /// Refuses to start a node that the cluster which it joined would not accept any more.
 fn require_accepted(cx: &Context, assets: &Assets, has_moved: bool) -> Result<(), CommandError> {
     let Some(node) = assets.cluster.nodes.first() else { return Ok(()) };
     let id = NodeId::new(assets.cluster.name(), &node.name);
     let has_expired = block_on(async {
-        let driver = cx.driver()?;
+        let driver = cx.driver();
         let certificate = format!("{KUBELET_PKI}/kubelet-client-current.pem");
         let certificate = driver.get(&id, certificate.as_str().into()).await?;
         // A controller renews its certificates itself.

@@ -6,7 +6,6 @@ use kayak_core::plan::Named;
 use crate::args::RunArgs;
 use crate::context::Context;
 use crate::error::CommandError;
-use crate::preflight::require_root;
 use crate::session::bring_up_kept;
 
 /// Bring a cluster up from an asset directory, hand edits included
@@ -21,6 +20,5 @@ pub struct StartArgs {
 }
 
 pub fn run(cx: &Context, args: &StartArgs) -> Result<ExitCode, CommandError> {
-    require_root()?;
     bring_up_kept(cx, &args.assets, &Named::default(), &args.run)
 }

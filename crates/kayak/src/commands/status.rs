@@ -1,13 +1,14 @@
 use std::process::ExitCode;
 
+use camino::Utf8Path;
 use futures::StreamExt as _;
 use kayak_engine::cluster::ClusterHandle;
 use kayak_engine::diagnose::fixes;
+use kayak_engine::dirs::STATE;
 use kayak_engine::status::{self, Report};
 
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::preflight::require_root;
 use crate::report::{self, Output, Screen};
 use crate::status_text::{lines, metrics};
 
@@ -32,9 +33,12 @@ pub struct StatusArgs {
 }
 
 pub fn run(cx: &Context, args: &StatusArgs) -> Result<ExitCode, CommandError> {
-    require_root()?;
     let exists =
         cx.dirs.clusters().iter().any(|name| cx.cluster.as_ref().is_none_or(|chosen| chosen == name));
+    // Only root sees whether this machine has a cluster there.
+    if exists || Utf8Path::new(STATE).exists() {
+        cx.require_access()?;
+    }
     if !exists && cx.output == Output::Json {
         report::json(&serde_json::json!({ "cluster": null, "healthy": false }))?;
     }

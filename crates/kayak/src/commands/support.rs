@@ -13,7 +13,6 @@ use crate::atomic_write;
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
 use crate::invoking_user::InvokingUser;
-use crate::preflight::require_root;
 use crate::report::{self, Output, Progress};
 
 /// For status and plan each.
@@ -32,7 +31,7 @@ pub struct SupportArgs {
 }
 
 pub fn run(cx: &Context, args: &SupportArgs) -> Result<ExitCode, CommandError> {
-    require_root()?;
+    cx.require_access()?;
     let cluster = cx.cluster_name_or("kayak")?;
     let now = OffsetDateTime::now_utc();
     let root = format!("kayak-support-{cluster}-{}", stamp(now));
@@ -54,7 +53,7 @@ async fn collect(
     let sources = Sources {
         assets: cx.dirs.assets(&cluster),
         kubectl: cx.dirs.cluster(&cluster).join("bin/kubectl"),
-        driver: cx.driver()?,
+        driver: cx.driver(),
         cluster,
     };
     let (scrubber, unknown) = match sources.scrubber().await {

@@ -11,7 +11,6 @@ use crate::args::lifetime;
 use crate::configuration::read;
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::preflight::require_root;
 use crate::report::{self, Output};
 use crate::session::require_own;
 
@@ -44,7 +43,7 @@ pub struct RevokeArgs {
 }
 
 pub fn run(cx: &Context, command: &TokenCommand) -> Result<ExitCode, CommandError> {
-    require_root()?;
+    cx.require_access()?;
     let name = cx.cluster_name()?;
     cx.require_running(&name)?;
     require_own(cx, &name)?;

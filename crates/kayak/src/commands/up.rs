@@ -6,7 +6,6 @@ use crate::args::{ConfigArgs, NamedArgs, RunArgs};
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
 use crate::plan::PlanFile;
-use crate::preflight::require_root;
 use crate::session::{apply, confirm};
 
 /// Bring the cluster up; running it again changes nothing
@@ -33,12 +32,13 @@ pub struct UpArgs {
 }
 
 pub fn run(cx: &Context, args: &UpArgs) -> Result<ExitCode, CommandError> {
-    require_root()?;
     let recorded = args.plan.as_deref().map(PlanFile::read).transpose()?;
     let (configuration, named) = match &recorded {
         Some(plan) => (plan.configuration(cx)?, plan.named.clone()),
         None => (block_on(args.config.load(cx))?, args.named.named()),
     };
+    cx.choose(&configuration.config.name, Some(&configuration.config))?;
+    cx.require_access()?;
     let list = named.remove.iter().cloned().collect::<Vec<_>>().join(", ");
     if !list.is_empty() {
         let is_removed = |node: &String| {

@@ -17,7 +17,7 @@ use crate::args::{ConfigArgs, RunArgs};
 use crate::configuration::Configuration;
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::preflight::{self, require_root};
+use crate::preflight;
 use crate::report::{self, Output, Progress};
 use crate::session::{Session, require_own};
 
@@ -65,7 +65,6 @@ enum UpgradeCommand {
 }
 
 pub fn run(cx: &Context, args: &UpgradeArgs) -> Result<ExitCode, CommandError> {
-    require_root()?;
     match &args.command {
         None => upgrade(cx, args),
         Some(UpgradeCommand::Plan { config }) => plan(cx, config),
@@ -86,6 +85,7 @@ fn plan(cx: &Context, config: &ConfigArgs) -> Result<ExitCode, CommandError> {
 
 fn upgrade(cx: &Context, args: &UpgradeArgs) -> Result<ExitCode, CommandError> {
     let configuration = block_on(args.config.load(cx))?;
+    cx.require_access()?;
     let name = &configuration.config.name;
     let previous = Previous::of(cx, name);
     let continues = previous.is_unfinished();
@@ -119,6 +119,7 @@ fn upgrade(cx: &Context, args: &UpgradeArgs) -> Result<ExitCode, CommandError> {
 /// Compares the running cluster with this kayak and a configuration.
 fn judge(cx: &Context, configuration: &Configuration) -> Result<Upgrade, CommandError> {
     let name = &configuration.config.name;
+    cx.require_access()?;
     require_own(cx, name)?;
     cx.require_running(name)?;
     let catalog = Catalog::embedded()?;
@@ -137,7 +138,7 @@ fn refuse(cx: &Context, found: &[Finding], ignored: &[String], continues: bool) 
     let is_refused = |finding: &&Finding| {
         finding.severity == Severity::Error
             && !(continues && finding.name == UNHEALTHY)
-            && !ignored.iter().any(|name| name == finding.name)
+            && !ignored.iter().any(|name| *name == finding.name)
     };
     let (refused, others): (Vec<_>, Vec<_>) = found.iter().partition(is_refused);
     if cx.output == Output::Text {

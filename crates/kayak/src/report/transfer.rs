@@ -24,7 +24,7 @@ impl TransferBar {
     pub fn show(&self, event: TransferEvent) {
         match event {
             TransferEvent::Waiting => {
-                self.line("waiting for another kayak process, which changes the bundle")
+                self.line("waiting for another kayak process, which changes the bundle");
             }
             TransferEvent::Started { bytes } => {
                 self.bar.set_length(bytes);

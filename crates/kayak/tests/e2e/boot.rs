@@ -8,15 +8,15 @@ const UNIT: &str = "kayak-boot.service";
 
 pub fn enabled_cluster_starts_at_boot() {
     let mut machine = Machine::new();
-    let before = files(&machine);
+    let before = machine.files();
     machine.write("/root/cluster.yaml", "name: boot\nnetwork: { egress: false }\n");
     machine.kayak(&["up", "--config", "/root/cluster.yaml"]);
     kubectl(&machine, &["create", "configmap", "kept"]);
-    assert_eq!(files(&machine), before, "a cluster changes nothing outside its directories");
+    assert_eq!(machine.files(), before, "a cluster changes nothing outside its directories");
 
     machine.kayak(&["enable"]);
     let path = |line: &String| line.split(' ').next().unwrap().to_owned();
-    let added: BTreeSet<_> = files(&machine).difference(&before).map(path).collect();
+    let added: BTreeSet<_> = machine.files().difference(&before).map(path).collect();
     let unit = format!("/etc/systemd/system/{UNIT}");
     let link = format!("/etc/systemd/system/multi-user.target.wants/{UNIT}");
     assert_eq!(added, BTreeSet::from([unit.clone(), link]));
@@ -30,13 +30,13 @@ pub fn enabled_cluster_starts_at_boot() {
     assert!(nodes.contains(" Ready "), "{nodes}");
 
     machine.run(&["systemctl", "stop", UNIT]);
-    assert_nothing_runs(&machine);
+    machine.assert_nothing_runs();
     machine.kayak(&["disable"]);
-    assert_eq!(files(&machine), before, "nothing starts the cluster at the next boot");
+    assert_eq!(machine.files(), before, "nothing starts the cluster at the next boot");
 
     machine.kayak(&["enable"]);
     machine.kayak(&["down", "--yes"]);
-    assert_eq!(files(&machine), before, "`down` disables the cluster");
+    assert_eq!(machine.files(), before, "`down` disables the cluster");
     assert_eq!(machine.run(&["find", "/srv/kayak", "-maxdepth", "1", "-name", "state"]), "");
 }
 
@@ -45,26 +45,4 @@ fn kubectl(machine: &Machine, arguments: &[&str]) -> String {
     let directory = "/srv/kayak/state/boot";
     let kubeconfig = format!("--kubeconfig={directory}/assets/auth/kubeconfig");
     machine.run(&[&[&format!("{directory}/bin/kubectl"), kubeconfig.as_str()], arguments].concat())
-}
-
-fn assert_nothing_runs(machine: &Machine) {
-    let processes =
-        machine.command(&["pgrep", "--list-name", "kayak|kubelet|containerd|etcd"]).output().unwrap();
-    let links = ["find", "/run/kayak", "/sys/class/net", "-maxdepth", "1", "-name", "kayak*"];
-    let links = machine.command(&links).output().unwrap();
-    let groups = machine.run(&["find", "/sys/fs/cgroup", "-maxdepth", "2", "-name", "kayak"]);
-    let found = String::from_utf8([processes.stdout, links.stdout].concat()).unwrap() + &groups;
-    assert_eq!(found, "");
-}
-
-/// The machine's files, without those that systemd writes while it runs.
-fn files(machine: &Machine) -> BTreeSet<String> {
-    let mut find = vec!["find", "/etc", "/usr", "/opt", "/var", "("];
-    for directory in ["/var/log", "/var/tmp", "/var/lib/systemd", "/var/cache"] {
-        find.extend(["-path", directory, "-o"]);
-    }
-    // Sizes and times of directories change with temporary files.
-    find.extend(["-false", ")", "-prune", "-o", "-type", "d", "-printf", "%p %y %m\n"]);
-    find.extend(["-o", "-printf", "%p %y %m %s %l\n"]);
-    machine.run(&find).lines().map(str::to_owned).collect()
 }

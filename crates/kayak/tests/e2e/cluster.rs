@@ -27,6 +27,9 @@ pub struct Cluster {
     /// The network namespace that kayak runs in, if not that of the tests.
     netns: Option<Netns>,
     state: PathBuf,
+    /// A program with its arguments that runs kayak.
+    wrapper: Vec<String>,
+    is_removed_at_drop: bool,
 }
 
 impl Cluster {
@@ -62,7 +65,14 @@ impl Cluster {
     pub fn with_config(name: &str, config: &str) -> Self {
         let path = scratch().join(format!("{name}.yaml"));
         std::fs::write(&path, config).unwrap();
-        Self { name: name.into(), config: path, netns: None, state: state() }
+        Self {
+            name: name.into(),
+            config: path,
+            netns: None,
+            state: state(),
+            wrapper: Vec::new(),
+            is_removed_at_drop: true,
+        }
     }
 
     /// Runs kayak in the network namespace that stands for another machine.
@@ -74,6 +84,17 @@ impl Cluster {
     /// Keeps the state in another directory, as another machine does.
     pub fn with_state(mut self, state: PathBuf) -> Self {
         self.state = state;
+        self
+    }
+
+    pub fn with_wrapper(mut self, wrapper: Vec<String>) -> Self {
+        self.wrapper = wrapper;
+        self
+    }
+
+    /// For a second view of a cluster.
+    pub fn without_removal(mut self) -> Self {
+        self.is_removed_at_drop = false;
         self
     }
 
@@ -110,12 +131,16 @@ impl Cluster {
 
     /// The same of another version of kayak.
     pub fn command_of(&self, kayak: &str, arguments: &[&str]) -> Command {
-        let mut command = match &self.netns {
-            None => Command::new(kayak),
-            Some(netns) => netns.command(kayak),
-        };
-        command.args(["--cluster", &self.name]).args(arguments);
-        command.env("KAYAK_STATE_DIR", &self.state).stdin(Stdio::null());
+        self.program(&[&[kayak, "--cluster", &self.name], arguments].concat())
+    }
+
+    /// A program that runs where kayak does.
+    pub fn program(&self, words: &[&str]) -> Command {
+        let mut words = self.wrapper.iter().map(String::as_str).chain(words.iter().copied());
+        let program = words.next().unwrap();
+        let mut command =
+            self.netns.as_ref().map_or_else(|| Command::new(program), |netns| netns.command(program));
+        command.args(words).env("KAYAK_STATE_DIR", &self.state).stdin(Stdio::null());
         command
     }
 
@@ -258,6 +283,9 @@ impl AsRef<Self> for Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        if !self.is_removed_at_drop {
+            return;
+        }
         if !thread::panicking() {
             self.kayak(&["down", "--yes"]);
             return;

@@ -1,5 +1,6 @@
 //! A machine that can be rebooted: Debian with systemd in a container whose network has no way out.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -8,11 +9,10 @@ use kayak_engine::dirs::Dirs;
 use serde_json::{Value, json};
 
 use crate::cluster::{eventually, scratch, show, succeed};
+use crate::netns::Netns;
 
 /// What is installed beside the essential packages.
-const PACKAGES: &str = "systemd,systemd-sysv,procps";
-
-const NAME: &str = "e2e-machine";
+pub const PACKAGES: &str = "systemd,systemd-sysv,procps,openssh-server,sudo";
 
 /// The directory for kayak's cache and state. Both must be on one real file system: nodes link files from the cache, and
 /// an overlay cannot be mounted on another one.
@@ -29,62 +29,125 @@ const CAPABILITIES: &str = "CHOWN DAC_OVERRIDE DAC_READ_SEARCH FOWNER FSETID KIL
 
 /// Keeps its files when it reboots. Dropping it ends it.
 pub struct Machine {
+    /// Also its host name.
+    pub name: String,
+    /// The namespace with the bridge `lan`, and the machine's IPv4 address there.
+    lan: Option<(Netns, String)>,
     directory: PathBuf,
     runc: PathBuf,
-    running: Option<Child>,
-    /// The former values of [`KERNEL`].
-    settings: [String; 3],
+    running: Option<(Child, Netns)>,
+    settings: KernelSettings,
+}
+
+/// The former values of [`KERNEL`]. Dropping restores them.
+pub struct KernelSettings([String; 3]);
+
+impl KernelSettings {
+    fn read() -> Self {
+        Self(KERNEL.map(|name| fs::read_to_string(Path::new("/proc/sys").join(name)).unwrap()))
+    }
+
+    /// Sets the values that a kubelet would.
+    pub fn of_kubelets() -> Self {
+        let former = Self::read();
+        write_settings(&["1", "10", "1"].map(str::to_owned));
+        former
+    }
+}
+
+impl Drop for KernelSettings {
+    fn drop(&mut self) {
+        write_settings(&self.0);
+    }
+}
+
+fn write_settings(values: &[String; 3]) {
+    for (name, value) in KERNEL.iter().zip(values) {
+        fs::write(Path::new("/proc/sys").join(name), value).unwrap();
+    }
 }
 
 impl Machine {
     /// Creates and boots a machine with kayak and its images.
     pub fn new() -> Self {
-        let directory = scratch().join("machine");
-        let settings = KERNEL.map(|name| fs::read_to_string(Path::new("/proc/sys").join(name)).unwrap());
-        let mut machine = Self { runc: runc(), running: None, directory, settings };
-        // A killed run may have left one.
-        machine.end();
-        let _ = fs::remove_dir_all(&machine.directory);
-        let root = machine.root();
-        fs::create_dir_all(&root).unwrap();
-        succeed(Command::new("tar").arg("-C").arg(&root).arg("-xf").arg(root_archive()));
-        // The service would change settings that the container shares with this machine.
-        let sysctl = root.join("etc/systemd/system/systemd-sysctl.service");
-        std::os::unix::fs::symlink("/dev/null", sysctl).unwrap();
-        fs::copy(env!("CARGO_BIN_EXE_kayak"), root.join("usr/local/bin/kayak")).unwrap();
-        machine.copy_cache();
-        fs::write(machine.directory.join("config.json"), machine.config().to_string()).unwrap();
+        let mut machine = Self::create("machine", PACKAGES, None);
+        machine.install_kayak();
+        machine.copy_cache(&machine.directory.join("disk/cache"));
         machine.boot();
         machine
     }
 
-    fn root(&self) -> PathBuf {
+    /// Creates a machine that is off.
+    pub fn create(name: &str, packages: &str, lan: Option<(Netns, String)>) -> Self {
+        let directory = scratch().join(format!("machine-{name}"));
+        let settings = KernelSettings::read();
+        let mut machine = Self { name: name.into(), lan, runc: runc(), running: None, directory, settings };
+        // A killed run may have left one.
+        machine.cut_power();
+        let _ = fs::remove_dir_all(&machine.directory);
+        let root = machine.root();
+        fs::create_dir_all(&root).unwrap();
+        fs::create_dir(machine.directory.join("disk")).unwrap();
+        succeed(Command::new("tar").arg("-C").arg(&root).arg("-xf").arg(root_archive(packages)));
+        // The service would change settings that the container shares with this machine.
+        let sysctl = root.join("etc/systemd/system/systemd-sysctl.service");
+        std::os::unix::fs::symlink("/dev/null", sysctl).unwrap();
+        machine.write("/etc/hostname", name);
+        machine.write("/etc/hosts", &format!("127.0.0.1 localhost {name}\n"));
+        machine.write("/etc/resolv.conf", "");
+        machine
+    }
+
+    pub fn root(&self) -> PathBuf {
         self.directory.join("root")
     }
 
+    pub fn install_kayak(&self) {
+        fs::copy(env!("CARGO_BIN_EXE_kayak"), self.root().join("usr/local/bin/kayak")).unwrap();
+    }
+
     /// Hard links are enough, since kayak never changes a file of the cache.
-    fn copy_cache(&self) {
-        let cache = self.directory.join("disk/cache");
-        fs::create_dir_all(&cache).unwrap();
+    pub fn copy_cache(&self, cache: &Path) {
+        fs::create_dir_all(cache).unwrap();
         for part in ["bundle", "rootfs", "store"] {
             let copy = |how: &str| {
                 let from = Dirs::from_env().cache.join(part);
-                Command::new("cp").arg(how).arg(from).arg(&cache).stderr(Stdio::null()).status().unwrap()
+                Command::new("cp").arg(how).arg(from).arg(cache).stderr(Stdio::null()).status().unwrap()
             };
             // The checkout may be on another file system.
-            assert!(copy("-al").success() || copy("-a").success(), "failed to copy the cache's {part}");
+            assert!(copy("-al").success() || copy("-a").success(), "failed to copy {part} to {}", self.name);
         }
     }
 
-    fn config(&self) -> Value {
-        let namespaces = ["pid", "ipc", "uts", "mount", "cgroup", "network"];
-        let namespaces = namespaces.map(|kind| json!({ "type": kind }));
+    fn container(&self) -> String {
+        format!("e2e-{}", self.name)
+    }
+
+    /// Creates a new network namespace: a machine forgets its links and firewall rules when it is off.
+    fn connect(&self) -> Netns {
+        let own = Netns::new();
+        if let Some((lan, address)) = &self.lan {
+            let (name, number) = (&self.name, address.rsplit('.').next().unwrap());
+            // Fails unless the link of the last boot is still there.
+            let _ = lan.command("ip").args(["link", "delete", name]).output();
+            let peer = format!("peer name eth0 address 02:00:00:00:00:{number} netns {}", own.path());
+            lan.ip(&format!("link add name {name} master lan up type veth {peer}"));
+            own.ip(&format!("address add {address}/24 dev eth0"));
+            own.ip("link set dev eth0 up");
+        }
+        own
+    }
+
+    fn config(&self, network: &Netns) -> Value {
+        let mut namespaces =
+            ["pid", "ipc", "uts", "mount", "cgroup"].map(|kind| json!({ "type": kind })).to_vec();
+        namespaces.push(json!({ "type": "network", "path": network.path() }));
         let mount = |kind: &str, at: &str, options: &[&str]| json!({ "type": kind, "source": kind, "destination": at, "options": options });
         let bind = |from: &Path, at: &str| json!({ "type": "bind", "source": from, "destination": at, "options": ["rbind", "rw"] });
         let capabilities: Vec<_> = CAPABILITIES.split(' ').map(|name| "CAP_".to_owned() + name).collect();
         json!({
             "ociVersion": "1.2.0",
-            "hostname": "machine",
+            "hostname": self.name,
             "root": { "path": self.root() },
             "process": {
                 "user": { "uid": 0, "gid": 0 },
@@ -109,7 +172,7 @@ impl Machine {
                 bind(&self.directory.join("disk"), DISK),
             ],
             "linux": {
-                "cgroupsPath": format!("/{NAME}"),
+                "cgroupsPath": format!("/{}", self.container()),
                 "namespaces": namespaces,
                 "resources": { "devices": [{ "allow": true, "access": "rwm" }] },
                 // systemd would raise this machine's limits of open files.
@@ -119,14 +182,17 @@ impl Machine {
     }
 
     /// Boots, and waits until all units have started.
-    fn boot(&mut self) {
+    pub fn boot(&mut self) {
+        let network = self.connect();
+        fs::write(self.directory.join("config.json"), self.config(&network).to_string()).unwrap();
         let console =
             File::options().create(true).append(true).open(self.directory.join("console.log")).unwrap();
         // The container's mounts must not appear on this machine.
         let mut run = Command::new("unshare");
         run.args(["--mount", "--propagation", "private"]).arg(&self.runc).arg("--root").arg(self.state());
-        run.arg("run").arg("--bundle").arg(&self.directory).arg(NAME).stdin(Stdio::null());
-        self.running = Some(run.stdout(console.try_clone().unwrap()).stderr(console).spawn().unwrap());
+        run.arg("run").arg("--bundle").arg(&self.directory).arg(self.container()).stdin(Stdio::null());
+        self.running =
+            Some((run.stdout(console.try_clone().unwrap()).stderr(console).spawn().unwrap(), network));
         // systemd takes a moment until it accepts commands.
         eventually("the machine's boot", || {
             let output = self.command(&["systemctl", "is-system-running", "--wait"]).output().unwrap();
@@ -140,20 +206,30 @@ impl Machine {
     pub fn reboot(&mut self) {
         // The machine may end before the command gets an answer.
         let output = self.command(&["systemctl", "reboot"]).output().unwrap();
-        let status = self.running.take().unwrap().wait().unwrap();
+        let status = self.running.take().unwrap().0.wait().unwrap();
         assert!(!status.success(), "the kernel kills a container that reboots: {}", show(&output));
-        self.reset_kernel();
+        write_settings(&self.settings.0);
         self.boot();
     }
 
-    /// A command on the machine.
+    /// The network of the running machine.
+    pub fn netns(&self) -> &Netns {
+        &self.running.as_ref().unwrap().1
+    }
+
+    /// A command on the machine, with kayak's directories on [`DISK`].
     pub fn command(&self, arguments: &[&str]) -> Command {
+        let [state, cache] = [("STATE", "state"), ("CACHE", "cache")]
+            .map(|(name, to)| format!("KAYAK_{name}_DIR={DISK}/{to}"));
+        self.plain_command(&[&["env", &state, &cache], arguments].concat())
+    }
+
+    /// A command on the machine, with kayak's usual directories.
+    pub fn plain_command(&self, arguments: &[&str]) -> Command {
         let mut exec = Command::new(&self.runc);
         exec.arg("--root").arg(self.state()).args(["exec", "--cwd", "/"]);
         exec.args(["--env", "PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"]);
-        exec.args(["--env", &format!("KAYAK_STATE_DIR={DISK}/state")]);
-        exec.args(["--env", &format!("KAYAK_CACHE_DIR={DISK}/cache")]);
-        exec.arg(NAME).args(arguments).stdin(Stdio::null());
+        exec.arg(self.container()).args(arguments).stdin(Stdio::null());
         exec
     }
 
@@ -167,44 +243,61 @@ impl Machine {
     }
 
     pub fn write(&self, path: &str, content: &str) {
-        fs::write(self.root().join(path.trim_start_matches('/')), content).unwrap();
+        let path = self.root().join(path.trim_start_matches('/'));
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, content).unwrap();
+    }
+
+    /// The machine's files, without those that systemd writes while it runs.
+    pub fn files(&self) -> BTreeSet<String> {
+        let mut find = vec!["find", "/etc", "/usr", "/opt", "/var", "("];
+        for directory in ["/var/log", "/var/tmp", "/var/lib/systemd", "/var/lib/sudo", "/var/cache"] {
+            find.extend(["-path", directory, "-o"]);
+        }
+        // Sizes and times of directories change with temporary files.
+        find.extend(["-false", ")", "-prune", "-o", "-type", "d", "-printf", "%p %y %m\n"]);
+        find.extend(["-o", "-printf", "%p %y %m %s %l\n"]);
+        self.run(&find).lines().map(str::to_owned).collect()
+    }
+
+    pub fn assert_nothing_runs(&self) {
+        let processes =
+            self.command(&["pgrep", "--list-name", "kayak|kubelet|containerd|etcd"]).output().unwrap();
+        let links = ["find", "/run/kayak", "/sys/class/net", "-maxdepth", "1", "-name", "kayak*"];
+        let links = self.command(&links).output().unwrap();
+        let groups = self.run(&["find", "/sys/fs/cgroup", "-maxdepth", "2", "-name", "kayak"]);
+        let found = String::from_utf8([processes.stdout, links.stdout].concat()).unwrap() + &groups;
+        assert_eq!(found, "", "{}", self.name);
     }
 
     fn state(&self) -> PathBuf {
         self.directory.join("runc")
     }
 
-    fn end(&mut self) {
+    pub fn cut_power(&mut self) {
         let mut delete = Command::new(&self.runc);
-        delete.arg("--root").arg(self.state()).args(["delete", "--force", NAME]);
+        delete.arg("--root").arg(self.state()).args(["delete", "--force", &self.container()]);
         // Fails if there is no container.
         let _ = delete.stderr(Stdio::null()).status();
-        if let Some(mut running) = self.running.take() {
+        if let Some((mut running, _)) = self.running.take() {
             let _ = running.wait();
-        }
-        self.reset_kernel();
-    }
-
-    fn reset_kernel(&self) {
-        for (name, value) in KERNEL.iter().zip(&self.settings) {
-            fs::write(Path::new("/proc/sys").join(name), value).unwrap();
         }
     }
 }
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        self.end();
+        self.cut_power();
     }
 }
 
 /// The machine's root file system, which is built once for a list of packages.
-fn root_archive() -> PathBuf {
-    let archive = scratch().join(format!("machine-{}.tar", PACKAGES.replace(',', "-")));
+fn root_archive(packages: &str) -> PathBuf {
+    let archive = scratch().join(format!("machine-{}.tar", packages.replace(',', "-")));
     if !archive.exists() {
         let partial = scratch().join("machine.partial.tar");
         let mut build = Command::new("mmdebstrap");
-        build.args(["--quiet", "--variant=apt", &format!("--include={PACKAGES}"), "bookworm"]).arg(&partial);
+        build.args(["--quiet", "--variant=apt", &format!("--include={packages}"), "bookworm"]).arg(&partial);
         succeed(&mut build);
         fs::rename(&partial, &archive).unwrap();
     }

@@ -30,6 +30,7 @@ mod ip_families;
 mod joining;
 mod leftovers;
 mod machine;
+mod machines;
 mod measure;
 mod netns;
 mod node;
@@ -126,7 +127,6 @@ const OWN_CLUSTER: Scenarios<fn()> = scenarios![
     joining::machine_joins_becomes_controller_and_is_removed,
     backup::cluster_returns_to_its_backup,
     recovery::recover_restores_deleted_control_plane,
-    boot::enabled_cluster_starts_at_boot,
     host_network::only_the_configured_interface_reaches_the_cluster,
     settings::settings_take_effect,
     interrupted_runs::second_run_is_refused_while_the_first_one_works,
@@ -142,6 +142,9 @@ const SIX_NODES: Scenarios<stage::OnCluster> = scenarios![
     six_nodes::power_loss::all_nodes_recover_from_power_loss,
     six_nodes::power_loss::recover_rebuilds_etcd_after_two_controllers_are_lost,
 ];
+
+/// Scenarios with `machines`: containers that boot systemd and sshd.
+const MACHINES: Scenarios<fn()> = scenarios![machines::laptop_manages_three_machines_that_lose_power];
 
 // Scenarios that only `make soak` runs, or `--include-ignored`. The comments name cheaper tests of the same behaviour.
 
@@ -174,6 +177,8 @@ const ONE_NODE_SOAK: Scenarios<stage::OnCluster> = scenarios![
 ];
 
 const OWN_CLUSTER_SOAK: Scenarios<fn()> = scenarios![
+    // `machines::laptop_manages_…` enables a cluster, and boots a machine.
+    boot::enabled_cluster_starts_at_boot,
     // `edits::` changes objects and files of the shared cluster.
     edited_assets::start_applies_edited_assets_and_explains_a_failing_check,
     // `host_network` has IPv6 as its primary family.
@@ -237,6 +242,17 @@ const APPLICATIONS_SOAK: Scenarios<stage::OnCluster> = scenarios![
     applications::disabled_parts_are_removed,
 ];
 
+/// They need Docker, Podman and OpenTofu, or many minutes. `machines::laptop_manages_…` uses the same connections.
+const MACHINES_SOAK: Scenarios<fn()> = scenarios![
+    machines::logins_work_as_with_ssh,
+    machines::each_machine_is_replaced_by_an_empty_one,
+    machines::commands_treat_the_nodes_of_all_machines_alike,
+    machines::terraform_example_manages_three_machines,
+    machines::docker::docker_and_ssh_machines_form_one_cluster,
+    machines::docker::driver_runs_a_cluster_in_the_local_engine,
+    machines::docker::terraform_example_manages_a_docker_host,
+];
+
 const BACKUP_SOAK: Scenarios<fn()> = scenarios![
     // `backup::cluster_returns_to_its_backup` has one node, and `etcd::real` of kayak-agent three members.
     backup::three_controllers_are_restored_in_place_and_on_one_new_node,
@@ -252,11 +268,12 @@ const UPGRADES_SOAK: Scenarios<fn()> = scenarios![
 ];
 
 /// Ordered by cost, so that most errors are found early.
-fn stages() -> [Stage; 8] {
+fn stages() -> [Stage; 9] {
     [
         Stage::separate("alone", 1, ALONE, ALONE_SOAK),
         Stage::shared("one-node", pivot::bring_up, ONE_NODE, ONE_NODE_SOAK),
         Stage::separate("own-cluster", 2, OWN_CLUSTER, OWN_CLUSTER_SOAK),
+        Stage::separate("machines", 1, MACHINES, MACHINES_SOAK),
         Stage::shared("six-nodes", six_nodes::bring_up, SIX_NODES, SIX_NODES_SOAK),
         Stage::shared("applications", applications::bring_up, &[], APPLICATIONS_SOAK),
         Stage::separate("backup", 1, &[], BACKUP_SOAK),

@@ -30,7 +30,7 @@ impl Netns {
         Self(Arc::new(File::open(format!("/proc/{process}/ns/net")).unwrap()))
     }
 
-    fn path(&self) -> String {
+    pub fn path(&self) -> String {
         format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())
     }
 

@@ -83,7 +83,7 @@ impl Marks {
         let links = nodes.iter().map(|node| paths::link(&NodeId::new(cluster, node)));
         Ok(Self {
             group: format!("/{}", paths::cluster_cgroup(cluster)),
-            links: links.chain([paths::bridge(cluster)]).collect(),
+            links: links.chain([paths::bridge(cluster), paths::tunnel(cluster)]).collect(),
             addresses: [api_address_label(cluster), vip_label(cluster)].map(|label| format!(" dev {label}")),
             table: format!("inet {}", network::table(cluster)),
             metric: format!(" metric {}", paths::metric(cluster)),

@@ -45,6 +45,12 @@ impl Local {
         Inventory::record(&self.paths.inventory(&spec.name), &self.paths)?;
         disk::create_directory(&self.paths.cluster(&spec.name), 0o700)?;
         let before: Option<ClusterRecord> = image::recorded(&self.paths.cluster_record(&spec.name))?;
+        if let Some(before) = before.as_ref().filter(|before| before.spec.tunnel != spec.tunnel) {
+            // A link keeps its port and its peers.
+            Tools { root: self.paths.roots(&spec.name).join(&before.root) }
+                .unlink(&paths::tunnel(&spec.name))
+                .await?;
+        }
         let before = before.filter(|before| before.spec.image == spec.image).map(|before| before.root);
         let root = self.provide(&spec.name, &spec.image, before).await?;
         let record = ClusterRecord { spec: spec.clone(), root };
@@ -174,14 +180,14 @@ impl Local {
             let _shared = self.shared.lock().await;
             self.connect(&cluster).await?;
         }
-        let launched = self.launch(&record).await;
+        let launched = self.launch(&cluster.spec, &record).await;
         if launched.is_err() {
             self.clear(node).await?;
         }
         launched
     }
 
-    async fn launch(&self, record: &NodeRecord) -> Result<(), LocalError> {
+    async fn launch(&self, cluster: &ClusterSpec, record: &NodeRecord) -> Result<(), LocalError> {
         let spec = &record.spec;
         let node = &spec.id;
         let image = self.paths.roots(&node.cluster).join(&record.root);
@@ -199,7 +205,7 @@ impl Local {
         let bundle = self.paths.node_run(node);
         let pid = runc.create(&node.name, &bundle, &overlay, &config, console.into_file()).await?;
         let tools = self.tools(&node.cluster)?.ok_or_else(|| self.no_tools())?;
-        tools.connect_node(spec, pid).await?;
+        tools.connect_node(cluster, spec, pid).await?;
         Ok(runc.start(&node.name).await?)
     }
 

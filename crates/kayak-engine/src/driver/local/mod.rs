@@ -33,7 +33,7 @@ use kayak_bundle::Bundle;
 use kayak_core::chain::chain;
 use kayak_core::cluster::{Cluster, MachineFacts};
 use kayak_core::plan::ContainerState;
-use kayak_core::preflight::Machine;
+use kayak_core::preflight::{Capacity, Finding, findings};
 use rustix::process::Signal;
 use tokio::sync::{Mutex, OnceCell};
 
@@ -45,6 +45,7 @@ pub use self::paths::Paths;
 use self::store::Store;
 use super::{
     Cause, ClusterSpec, Comparison, Driver, DriverError, ExecIo, NodeFile, NodeId, NodeSpec, PERSISTENT,
+    failed,
 };
 use crate::dirs::Dirs;
 use crate::machine;
@@ -155,21 +156,21 @@ impl Local {
     }
 }
 
-/// Maps an error to "failed to OPERATION `NAME`".
-fn failed<E: Into<Cause>>(operation: &str, name: &str) -> impl FnOnce(E) -> DriverError {
-    let operation = format!("{operation} `{name}`");
-    move |source| DriverError::new(operation, source)
-}
-
 #[async_trait]
 impl Driver for Local {
     async fn facts(&self) -> Result<MachineFacts, DriverError> {
         machine::look().map_err(|source| DriverError::new("read the facts of this machine", source))
     }
 
-    async fn machine(&self, cluster: &Cluster) -> Machine {
+    async fn preflight(&self, cluster: &Cluster) -> Result<Vec<Finding>, DriverError> {
         let Paths { cache, state, .. } = self.paths.clone();
-        look_at_machine(cluster, &Dirs { cache, state })
+        Ok(findings(cluster, &look_at_machine(cluster, &Dirs { cache, state })))
+    }
+
+    async fn disk(&self) -> Result<Capacity, DriverError> {
+        let found = rustix::fs::statvfs(self.paths.state.as_std_path());
+        let found = found.map_err(failed("inspect the disk of", self.paths.state.as_str()))?;
+        Ok(Capacity { total: found.f_blocks * found.f_frsize, free: found.f_bavail * found.f_frsize })
     }
 
     async fn prepare_images(&self) -> Result<(), DriverError> {

@@ -6,6 +6,7 @@
 
 mod host;
 mod tables;
+mod tunnel;
 
 pub(crate) use host::{HostResources, POD_LINKS, component_tables, tunnel_links};
 pub(crate) use tables::list as tables;
@@ -64,6 +65,9 @@ impl Tools {
                 self.nft(&(unpublish + &rules(cluster, &networks))).await?;
                 let exists = is_link(&paths::bridge(&cluster.name))?;
                 self.ip(&bridge(cluster, &networks, exists)).await?;
+                if let Some(tunnel) = &cluster.tunnel {
+                    self.connect_tunnel(&cluster.name, tunnel).await?;
+                }
             }
             ClusterNetwork::Host(network) => {
                 self.nft(&(unpublish + &host::rules(cluster, network))).await?;
@@ -75,6 +79,7 @@ impl Tools {
 
     /// Removes the remaining parts of the cluster's network.
     pub(crate) async fn disconnect_cluster(&self, cluster: &str) -> Result<(), LocalError> {
+        self.unlink(&paths::tunnel(cluster)).await?;
         self.unlink(&paths::bridge(cluster)).await?;
         let metric = paths::metric(cluster).to_string();
         // Matches only the types that kayak creates: others may use the same metric. `ip` finds `local` routes only with
@@ -92,13 +97,19 @@ impl Tools {
     }
 
     /// `pid` is a process in the node.
-    pub(crate) async fn connect_node(&self, node: &NodeSpec, pid: u32) -> Result<(), LocalError> {
+    pub(crate) async fn connect_node(
+        &self,
+        cluster: &ClusterSpec,
+        node: &NodeSpec,
+        pid: u32,
+    ) -> Result<(), LocalError> {
         let NodeNetwork::Bridge { address, gateway, second } = node.network else { return Ok(()) };
         let link = paths::link(&node.id);
         let link_address = paths::link_address(&format!("{}/{}", node.id.cluster, node.id.name));
         let bridge = paths::bridge(&node.id.cluster);
+        let mtu = cluster.tunnel.as_ref().map(|_| format!(" mtu {}", tunnel::MTU)).unwrap_or_default();
         self.ip(&format!(
-            "link add name {link} type veth peer name eth0 address {link_address} netns {pid}\n\
+            "link add name {link}{mtu} type veth peer name eth0{mtu} address {link_address} netns {pid}\n\
              link set dev {link} master {bridge} up\n"
         ))
         .await?;
@@ -156,7 +167,10 @@ fn bridge(cluster: &ClusterSpec, networks: &[(IpNet, IpAddr)], exists: bool) -> 
     let mut batch = String::new();
     let mut line = |text: String| batch.extend([text.as_str(), "\n"]);
     if !exists {
-        let address = paths::link_address(&cluster.name);
+        // The bridges of several machines are one network.
+        let own =
+            networks.first().filter(|_| cluster.tunnel.is_some()).map(|(_, gateway)| format!("@{gateway}"));
+        let address = paths::link_address(&format!("{}{}", cluster.name, own.unwrap_or_default()));
         line(format!("link add name {bridge} address {address} type bridge"));
     }
     line(format!("link set dev {bridge} up"));
@@ -197,6 +211,7 @@ fn rules(cluster: &ClusterSpec, networks: &[(IpNet, IpAddr)]) -> String {
     let table = table(&cluster.name);
     let bridge = paths::bridge(&cluster.name);
     let outside = if cluster.egress { with_egress(cluster, &nodes) } else { without_egress(cluster, &nodes) };
+    let tunnel = cluster.tunnel.as_ref().map(|it| tunnel::chains(&cluster.name, it)).unwrap_or_default();
     let resolver = if cluster.egress {
         // This machine may be the nodes' name server.
         format!("    iifname \"{bridge}\" meta l4proto {{ 6, 17 }} th dport 53 accept\n")
@@ -213,7 +228,7 @@ fn rules(cluster: &ClusterSpec, networks: &[(IpNet, IpAddr)]) -> String {
     format!(
         "{replaced}\
          table inet {table} {{\n\
-         {outside}\
+         {outside}{tunnel}\
          \x20 chain input {{\n\
          \x20   type filter hook input priority filter; policy accept;\n\
          \x20   iifname \"{bridge}\" ct state established,related accept\n\
@@ -334,6 +349,7 @@ mod tests {
     fn cluster(egress: bool) -> ClusterSpec {
         ClusterSpec {
             publish: Vec::new(),
+            tunnel: None,
             name: "home".into(),
             image: "kayak.local/node:v1".into(),
             network: ClusterNetwork::Bridge { range: nodes()[0].0, gateway: nodes()[0].1, second: None },

@@ -115,6 +115,11 @@ pub(crate) fn bridge(cluster: &str) -> String {
     if cluster.len() <= 9 { format!("kayak-{cluster}") } else { format!("kayak-{}", tag(cluster)) }
 }
 
+/// Returns the name of the link to the cluster's other machines.
+pub(crate) fn tunnel(cluster: &str) -> String {
+    format!("kayak{}", tag(cluster))
+}
+
 /// Returns the name of this machine's end of the node's link.
 pub(crate) fn link(node: &NodeId) -> String {
     format!("kayak{}", tag(&format!("{}/{}", node.cluster, node.name)))

@@ -21,7 +21,7 @@ pub fn run(cx: &Context) -> Result<ExitCode, CommandError> {
         .hint("run the command on the cluster's first machine"));
     }
     cx.require_running(&name)?;
-    let facts = block_on(async { Ok(cis::collect(&cluster, &assets, cx.driver()?.as_ref()).await?) })?;
+    let facts = block_on(async { Ok(cis::collect(&cluster, &assets, cx.driver().as_ref()).await?) })?;
     let rows = evaluate(&facts);
     let remote = remote_nodes(&facts);
     match cx.output {

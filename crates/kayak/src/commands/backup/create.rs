@@ -8,7 +8,7 @@ use kayak_engine::asset_dir;
 use kayak_engine::driver::{ExecIo, NodeId};
 use tokio::io::AsyncReadExt as _;
 
-use crate::backup::{Backup, S3Args, VOLUMES, ask_passphrase, read_secret, record};
+use crate::backup::{Backup, S3Args, VOLUMES, new_passphrase, record};
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
 use crate::etcd;
@@ -46,22 +46,10 @@ pub struct CreateArgs {
 impl CreateArgs {
     fn recipients(&self, configured: &[String]) -> Result<Recipients, CommandError> {
         let keys = if self.recipient.is_empty() { configured } else { &self.recipient };
-        let passphrase = match &self.passphrase_file {
-            Some(path) => read_secret(path)?,
-            None if !keys.is_empty() => return Ok(Recipients::public_keys(keys)?),
-            None => {
-                let passphrase = ask_passphrase("Passphrase for the backup: ")?;
-                if passphrase != ask_passphrase("Again: ")? {
-                    return Err(CommandError::usage("the passphrases differ"));
-                }
-                passphrase
-            }
-        };
-        if passphrase.expose().is_empty() {
-            return Err(CommandError::usage("the passphrase is empty")
-                .hint("a backup contains all keys of the cluster"));
+        if self.passphrase_file.is_none() && !keys.is_empty() {
+            return Ok(Recipients::public_keys(keys)?);
         }
-        Ok(Recipients::passphrase(&passphrase))
+        Ok(Recipients::passphrase(&new_passphrase(self.passphrase_file.as_deref())?))
     }
 }
 
@@ -128,7 +116,7 @@ async fn add_volumes_of(
         // Dropped with this future, which ends the archive.
         let mut stdout = stdout;
         let io = ExecIo::Streams { stdin: &mut tokio::io::empty(), stdout: &mut stdout, stderr: &mut stderr };
-        Ok::<_, CommandError>(cx.driver()?.exec(node, &pack_command(), io).await?)
+        Ok::<_, CommandError>(cx.driver().exec(node, &pack_command(), io).await?)
     };
     let copy = async {
         let (name, mut buffer, mut bytes) = (format!("{VOLUMES}/{}.tar", node.name), vec![0; BUFFER], 0);

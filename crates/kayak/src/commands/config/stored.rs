@@ -13,7 +13,6 @@ use crate::args::RunArgs;
 use crate::configuration::{Configuration, read, stored};
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::preflight::require_root;
 use crate::report::{self, Output};
 use crate::session::Session;
 
@@ -60,7 +59,7 @@ pub fn diff(cx: &Context, file: &Utf8Path) -> Result<ExitCode, CommandError> {
 /// Opens the configuration in the editor, and brings the cluster up with the result. An edit is never lost: if it is invalid
 /// or not applied, the file stays, and the next call offers to continue with it.
 pub fn edit(cx: &Context, args: &EditArgs) -> Result<ExitCode, CommandError> {
-    require_root()?;
+    cx.require_access()?;
     let Stored { text, .. } = found(cx)?;
     let name = cx.cluster_name()?;
     let path = cx.dirs.cluster(&name).join("edited.yaml");

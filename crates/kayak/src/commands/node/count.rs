@@ -44,7 +44,12 @@ pub struct RemoveArgs {
 }
 
 pub fn add(cx: &Context, args: &AddArgs) -> Result<ExitCode, CommandError> {
-    let config = load(cx, Counts::default())?.config;
+    let configuration = load(cx, Counts::default())?;
+    if configuration.lists_machines() {
+        return Err(CommandError::usage("kayak does not know which machine is to get the nodes")
+            .hint("raise its `controllers` or `workers` with `kayak config edit`; nothing was changed"));
+    }
+    let config = configuration.config;
     let more = |count: u32| Some(count.saturating_add(args.count));
     let counts = if args.controller {
         Counts { controllers: more(config.controllers), workers: None }
@@ -74,9 +79,7 @@ pub fn remove(cx: &Context, args: &RemoveArgs) -> Result<ExitCode, CommandError>
         remote::remove(cx, &name, &joined, args.run.timeout())?;
         return Ok(ExitCode::SUCCESS);
     }
-    let config = load(cx, Counts::default())?.config;
-    let counts = Counts::without(config.controllers, config.workers, &args.nodes)
-        .map_err(|reason| CommandError::usage(reason).hint("nothing was changed"))?;
+    let counts = counts_without(cx, &args.nodes)?;
     if let Some(unknown) = args.nodes.iter().find(|node| !existing.contains(node)) {
         let existing = existing.join(", ");
         return Err(CommandError::usage(format!("there is no node `{unknown}`, but {existing}"))
@@ -95,6 +98,21 @@ pub fn remove(cx: &Context, args: &RemoveArgs) -> Result<ExitCode, CommandError>
     Ok(code)
 }
 
+/// Returns the numbers of nodes that remain. Those of `machines` must have left the configuration before.
+fn counts_without(cx: &Context, nodes: &[String]) -> Result<Counts, CommandError> {
+    let configuration = load(cx, Counts::default())?;
+    if !configuration.lists_machines() {
+        let counts = Counts::without(configuration.config.controllers, configuration.config.workers, nodes);
+        return counts.map_err(|reason| CommandError::usage(reason).hint("nothing was changed"));
+    }
+    let cluster = block_on(configuration.resolve(cx))?;
+    match nodes.iter().find_map(|node| Some((node, cluster.machine_of(node)?))) {
+        None => Ok(Counts::default()),
+        Some((node, machine)) => Err(CommandError::usage(format!("`{node}` is a configured node of `{}`", machine.name))
+            .hint("lower that machine's number of nodes with `kayak config edit`, or remove the machine; nothing was changed")),
+    }
+}
+
 /// Loads the cluster's configuration, with other numbers of nodes.
 fn load(cx: &Context, counts: Counts) -> Result<Configuration, CommandError> {
     let cx = Context::new(cx.output, Some(cx.cluster_name()?));
@@ -102,7 +120,7 @@ fn load(cx: &Context, counts: Counts) -> Result<Configuration, CommandError> {
 }
 
 fn nodes(cx: &Context, cluster: &str) -> Result<Vec<String>, CommandError> {
-    let driver = cx.driver()?;
+    let driver = cx.driver();
     block_on(async { Ok(driver.nodes(cluster).await?) })
 }
 

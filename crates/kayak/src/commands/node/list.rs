@@ -16,6 +16,9 @@ struct Row {
     desired: bool,
     /// Whether it is a node of another machine.
     joined: bool,
+    /// In clusters with `machines`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    machine: Option<String>,
     state: Option<ContainerState>,
     ready: Option<bool>,
     role: Option<Role>,
@@ -32,9 +35,16 @@ pub fn run(cx: &Context) -> Result<ExitCode, CommandError> {
         let mut rows: Vec<_> = status::report(&cluster).await?.nodes.into_iter().map(desired).collect();
         for name in cluster.driver.nodes(&name).await? {
             if !rows.iter().any(|row: &Row| row.name == name) {
-                let state = cluster.driver.state(&cluster.node_id(&name)).await?;
+                let state = match cluster.driver.state(&cluster.node_id(&name)).await {
+                    Err(error) if error.is_unreachable() => None,
+                    state => Some(state?),
+                };
                 rows.push(stale(name, state));
             }
+        }
+        for machine in cx.machines().iter().flat_map(|machines| machines.placements()) {
+            let own = rows.iter_mut().filter(|row| machine.nodes.contains(&row.name));
+            own.for_each(|row| row.machine = Some(machine.name.clone()));
         }
         Ok(rows)
     })?;
@@ -54,6 +64,7 @@ fn desired(node: NodeReport) -> Row {
         name,
         desired: true,
         joined,
+        machine: None,
         state,
         ready,
         role: Some(role),
@@ -63,10 +74,10 @@ fn desired(node: NodeReport) -> Row {
     }
 }
 
-fn stale(name: String, state: ContainerState) -> Row {
+fn stale(name: String, state: Option<ContainerState>) -> Row {
     let reason = Some(format!("it is no longer in the configuration; `kayak node remove {name}` removes it"));
     let (ready, role, address, kubelet) = (None, None, None, None);
-    Row { name, desired: false, joined: false, state: Some(state), ready, role, address, kubelet, reason }
+    Row { name, desired: false, joined: false, machine: None, state, ready, role, address, kubelet, reason }
 }
 
 fn cells(row: &Row) -> [String; 7] {
@@ -75,8 +86,10 @@ fn cells(row: &Row) -> [String; 7] {
         Some(false) => "no",
         None => "?",
     };
+    let name =
+        row.machine.as_ref().map_or_else(|| row.name.clone(), |machine| format!("{} ({machine})", row.name));
     let cells = [
-        row.name.as_str(),
+        name.as_str(),
         if row.joined { REMOTE } else { row.state.map_or("?", state_name) },
         ready,
         row.role.map_or("?", role_name),

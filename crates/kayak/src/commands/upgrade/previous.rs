@@ -134,7 +134,7 @@ impl Previous {
 
 /// Copies the kayak that runs in the nodes: the user may have replaced the one of this machine.
 async fn node_program(cx: &Context, assets: &Assets) -> Result<Vec<u8>, CommandError> {
-    let driver = cx.driver()?;
+    let driver = cx.driver();
     for node in assets.cluster.controllers() {
         let id = NodeId::new(assets.cluster.name(), &node.name);
         match driver.output(&id, &["cat", BINARY].map(str::to_owned)).await {

@@ -17,6 +17,7 @@ pub(super) fn run(cx: &Context, config: &ConfigArgs) -> Result<ExitCode, Command
     let (name, minor) = (&configuration.config.name, configuration.config.kubernetes.as_deref());
     require_own(cx, name)?;
     cx.require_running(name)?;
+    crate::preflight::require_root()?;
     let _lock = cx.lock(name)?;
     let (images, progress) = (images(minor)?, Progress::new(cx.output));
     let bundle = cx.bundle(&progress, minor)?;

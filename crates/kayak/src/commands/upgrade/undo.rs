@@ -25,6 +25,7 @@ pub struct UndoArgs {
 }
 
 pub fn run(cx: &Context, args: &UndoArgs) -> Result<ExitCode, CommandError> {
+    cx.require_access()?;
     let name = cx.cluster_name()?;
     require_own(cx, &name)?;
     let previous = Previous::of(cx, &name);

@@ -274,6 +274,7 @@ mod tests {
     fn cluster(egress: bool) -> ClusterSpec {
         ClusterSpec {
             publish: Vec::new(),
+            tunnel: None,
             name: "home".into(),
             image: "kayak.local/node:v1".into(),
             network: ClusterNetwork::Host(network()),

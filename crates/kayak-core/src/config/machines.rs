@@ -1,0 +1,349 @@
+//! The machines of a cluster, and how kayak reaches them.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::str::FromStr;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::document::Document;
+use super::label::is_dns_label;
+use super::path::Path;
+use super::problem::Problem;
+use super::{Config, NetworkMode, Role};
+
+/// What runs the nodes of a cluster without `machines`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum DriverName {
+    /// kayak itself, as root.
+    #[default]
+    Local,
+    /// The engine that the `docker` command uses. Short for one machine with `connect: docker`.
+    Docker,
+    /// The same with `podman`.
+    Podman,
+}
+
+/// A machine that runs nodes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct MachineSettings {
+    /// Name of the machine. Its nodes have it in the label `kayak.internal/machine`. Another name means another machine.
+    #[schemars(example = &"attic")]
+    pub name: String,
+    /// How kayak reaches the machine: `ssh://[USER@]HOST[:PORT]` as root or with sudo, `docker://HOST[:PORT]` with TLS,
+    /// `docker+ssh://[USER@]HOST[:PORT]`, `docker+unix://PATH`, `docker[:CONTEXT]` or `podman[:CONNECTION]`.
+    #[schemars(example = "ssh://root@192.0.2.10")]
+    pub connect: String,
+    /// The address at which the other machines reach this one. Default: that of the host in `connect`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(example = "192.0.2.10")]
+    pub address: Option<IpAddr>,
+    /// Number of control-plane nodes on this machine.
+    #[serde(default)]
+    #[schemars(example = 1)]
+    pub controllers: u32,
+    /// Number of worker nodes on this machine.
+    #[serde(default)]
+    pub workers: u32,
+    /// Only with Docker and Podman: `ADDRESS:PORT` of the machine, with `/udp` for UDP, where the LoadBalancer Service
+    /// with that port is reachable. Needs `network.publish: [eth0]`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(example = serde_json::json!(["192.0.2.10:80"]))]
+    pub ports: Vec<String>,
+}
+
+impl MachineSettings {
+    pub(crate) fn count(&self, role: Role) -> u32 {
+        match role {
+            Role::Controller => self.controllers,
+            Role::Worker => self.workers,
+        }
+    }
+
+    /// Returns `address`, or the address in `connect`.
+    pub fn known_address(&self) -> Option<IpAddr> {
+        self.address.or_else(|| self.connect.parse::<Connect>().ok()?.host?.parse().ok())
+    }
+}
+
+/// Parses an item of `ports`. Returns the address and the protocol.
+pub fn published_port(text: &str) -> Option<(SocketAddr, &str)> {
+    let (address, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
+    let address = address.parse().ok().filter(|address: &SocketAddr| address.port() != 0)?;
+    ["tcp", "udp"].contains(&protocol).then_some((address, protocol))
+}
+
+/// The value of `connect`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Connect {
+    /// `ssh`, `docker` or `podman`.
+    pub program: &'static str,
+    /// The program's arguments that select the machine.
+    pub arguments: Vec<String>,
+    /// A name or an address, if the value has one.
+    pub host: Option<String>,
+}
+
+impl Connect {
+    /// Whether the machine is a container engine.
+    pub fn is_engine(&self) -> bool {
+        self.program != "ssh"
+    }
+}
+
+impl FromStr for Connect {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let connect = |program, arguments, host: Option<&str>| {
+            Ok(Self { program, arguments, host: host.map(str::to_owned) })
+        };
+        if let Some((scheme, rest)) = text.split_once("://") {
+            if scheme == "docker+unix" && rest.starts_with('/') {
+                return connect("docker", vec![format!("--host=unix://{rest}")], None);
+            }
+            let (user, host, port) =
+                authority(rest).ok_or("it needs the form `[USER@]HOST[:PORT]` after `://`")?;
+            return match scheme {
+                "ssh" => {
+                    // Not the URL itself: OpenSSH before 9.6 does not understand IPv6 addresses in it.
+                    let options = user.map(|user| format!("-l{user}")).into_iter();
+                    let options = options.chain(port.map(|port| format!("-p{port}")));
+                    connect("ssh", options.chain([host.to_owned()]).collect(), Some(host))
+                }
+                "docker+ssh" => connect("docker", vec![format!("--host=ssh://{rest}")], Some(host)),
+                "docker" if user.is_none() => {
+                    let port = if port.is_some() { "" } else { ":2376" };
+                    let arguments = vec![format!("--host=tcp://{rest}{port}"), "--tlsverify".into()];
+                    connect("docker", arguments, Some(host))
+                }
+                "docker" => Err("Docker knows its clients by certificates, not by users"),
+                _ => Err("kayak does not know this scheme"),
+            };
+        }
+        match text.split_once(':') {
+            None if text == "docker" => connect("docker", Vec::new(), None),
+            None if text == "podman" => connect("podman", Vec::new(), None),
+            Some(("docker", name)) if is_word(name) => {
+                connect("docker", vec![format!("--context={name}")], None)
+            }
+            Some(("podman", name)) if is_word(name) => {
+                connect("podman", vec![format!("--connection={name}")], None)
+            }
+            None | Some(_) => Err("it has no scheme"),
+        }
+    }
+}
+
+/// Whether a text can neither be taken for an option nor mean something to a shell: `ssh` puts it into `ProxyCommand`.
+fn is_word(text: &str) -> bool {
+    let fits = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    !text.is_empty() && !text.starts_with('-') && text.chars().all(fits)
+}
+
+/// Splits `[USER@]HOST[:PORT]`.
+fn authority(text: &str) -> Option<(Option<&str>, &str, Option<u16>)> {
+    let (user, rest) = text.split_once('@').map_or((None, text), |(user, rest)| (Some(user), rest));
+    let (host, port) = match rest.strip_prefix('[') {
+        Some(rest) => rest.split_once(']').filter(|(host, _)| host.parse::<IpAddr>().is_ok())?,
+        None => {
+            Some(rest.split_at(rest.find(':').unwrap_or(rest.len()))).filter(|(host, _)| is_word(host))?
+        }
+    };
+    let port = if port.is_empty() { None } else { Some(port.strip_prefix(':')?.parse().ok()?) };
+    user.is_none_or(is_word).then_some((user, host, port))
+}
+
+/// Turns `driver` into a machine, and adds up the nodes of all machines. Returns the settings that this replaces.
+pub(super) fn expand(config: &mut Config, document: &Document<'_>) -> Vec<Problem> {
+    if config.machines.is_empty() {
+        let engine = match config.driver {
+            DriverName::Local => return Vec::new(),
+            DriverName::Docker => "docker",
+            DriverName::Podman => "podman",
+        };
+        let Config { controllers, workers, .. } = *config;
+        let (name, connect) = (engine.into(), engine.into());
+        config.machines.push(MachineSettings {
+            name,
+            connect,
+            address: None,
+            controllers,
+            workers,
+            ports: Vec::new(),
+        });
+        return Vec::new();
+    }
+    let sum =
+        |role| config.machines.iter().fold(0, |sum: u32, machine| sum.saturating_add(machine.count(role)));
+    (config.controllers, config.workers) = (sum(Role::Controller), sum(Role::Worker));
+    let given = ["controllers", "workers", "driver"]
+        .into_iter()
+        .filter(|name| document.value(&Path::to(name)).is_some());
+    let problem = |name| {
+        let message = format!("`{name}` cannot be set for a cluster with `machines`");
+        Problem::of_name(
+            Path::to(name),
+            message,
+            "remove it: each machine has `connect`, `controllers` and `workers`",
+        )
+    };
+    given.map(problem).collect()
+}
+
+pub(super) fn problems(config: &Config, problems: &mut Vec<Problem>) {
+    if config.machines.is_empty() {
+        return;
+    }
+    if config.network.mode == NetworkMode::Host {
+        let hint = "remove it: the nodes of all machines share `network.nodes`";
+        problems.push(Problem::new(
+            Path::to("network.mode"),
+            "`machines` and `driver` need `network.mode: bridge`",
+            hint,
+        ));
+    }
+    let mut seen = BTreeSet::new();
+    for (index, machine) in config.machines.iter().enumerate() {
+        let path = Path::to("machines").item(index);
+        machine_problems(config, machine, &path, problems);
+        let address = machine.known_address().map(|address| ("address", address.to_string()));
+        let values = [("name", machine.name.clone()), ("connect", machine.connect.clone())];
+        let repeated: Vec<_> =
+            values.into_iter().chain(address).filter(|it| !seen.insert(it.clone())).collect();
+        problems.extend(repeated.first().map(|(field, value)| {
+            let message = format!("two machines have the {field} `{value}`");
+            Problem::between(
+                [path.field(field), path.field("connect")],
+                message,
+                "list each machine once, with all its nodes",
+            )
+        }));
+    }
+}
+
+fn machine_problems(config: &Config, machine: &MachineSettings, path: &Path, problems: &mut Vec<Problem>) {
+    let MachineSettings { name, connect, .. } = machine;
+    let mut refuse = |field: &str, message: String, hint: &str| {
+        problems.push(Problem::new(path.field(field), message, hint));
+    };
+    if !is_dns_label(name) {
+        refuse(
+            "name",
+            format!("`{name}` is not the name of a machine"),
+            "use lower-case letters, digits and inner dashes",
+        );
+    }
+    if machine.controllers == 0 && machine.workers == 0 {
+        refuse(
+            "name",
+            format!("`{name}` has no nodes"),
+            "add `controllers: 1` or `workers: 1`, or remove the machine",
+        );
+    }
+    let parsed = match connect.parse::<Connect>() {
+        Ok(parsed) => parsed,
+        Err(reason) => {
+            let hint = "such as `ssh://root@192.0.2.10` or `docker://nas.example:2376`";
+            return refuse("connect", format!("kayak cannot connect to `{connect}`: {reason}"), hint);
+        }
+    };
+    let is_local =
+        |address: IpAddr| address.is_loopback() || address.is_unspecified() || address.is_multicast();
+    if config.machines.len() > 1 && machine.known_address().map_or(parsed.host.is_none(), is_local) {
+        refuse("connect", format!("the other machines cannot reach `{name}`"), "add its `address`");
+    }
+    for port in machine.ports.iter().filter(|port| published_port(port).is_none()) {
+        refuse(
+            "ports",
+            format!("`{port}` is no address with a port"),
+            "such as `192.0.2.10:80` or `192.0.2.10:53/udp`",
+        );
+    }
+    if !machine.ports.is_empty() && !parsed.is_engine() {
+        refuse(
+            "ports",
+            "only Docker and Podman need `ports`".into(),
+            "remove it: `network.publish` forwards all ports",
+        );
+    } else if !machine.ports.is_empty()
+        && (machine.controllers == 0 || !config.network.publish.iter().any(|it| it == "eth0"))
+    {
+        let hint =
+            "add `network.publish: [eth0]`, the container's interface, and a controller on this machine";
+        refuse("ports", "nothing forwards these ports into the cluster".into(), hint);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn command(connect: &str) -> Result<String, &'static str> {
+        connect.parse().map(|it: Connect| [vec![it.program.to_owned()], it.arguments].concat().join(" "))
+    }
+
+    #[test]
+    fn connect_selects_program_and_arguments() {
+        for (connect, expected) in [
+            ("ssh://attic", "ssh attic"),
+            ("ssh://anna@[2001:db8::1]:2222", "ssh -lanna -p2222 2001:db8::1"),
+            ("docker://nas.example", "docker --host=tcp://nas.example:2376 --tlsverify"),
+            ("docker+ssh://anna@nas", "docker --host=ssh://anna@nas"),
+            ("docker+unix:///run/d.sock", "docker --host=unix:///run/d.sock"),
+            ("docker:nas", "docker --context=nas"),
+            ("podman", "podman"),
+        ] {
+            assert_eq!(command(connect).as_deref(), Ok(expected));
+        }
+    }
+
+    #[test]
+    fn connect_cannot_inject_options_or_commands() {
+        for connect in [
+            "",
+            "attic",
+            "ssh://",
+            "ssh://-oProxyCommand=x",
+            "ssh://-F@h",
+            "ssh://a`b`",
+            "ssh://h:x",
+            "ssh://h/p",
+            "docker:-H",
+        ] {
+            assert!(command(connect).is_err(), "{connect}");
+        }
+    }
+
+    #[test]
+    fn nodes_of_machines_are_added_up() {
+        let machines = "machines:\n- { name: a, connect: 'ssh://a', controllers: 1 }\n\
+                        - { name: b, connect: 'ssh://b', controllers: 2, workers: 1 }\n";
+        let config = Config::parse(machines).unwrap().validated().unwrap();
+        assert_eq!((config.controllers, config.workers), (3, 1));
+        assert!(Config::parse(&format!("{machines}workers: 1")).is_err());
+        let docker = Config::parse("driver: docker\nworkers: 2").unwrap().validated().unwrap();
+        assert_eq!((docker.machines[0].connect.as_str(), docker.machines[0].workers), ("docker", 2));
+    }
+
+    #[test]
+    fn machines_that_cannot_work_are_refused() {
+        for (second, expected) in [
+            ("name: a, connect: 'ssh://b', workers: 1", "two machines have the name `a`"),
+            ("name: b, connect: 'docker://192.0.2.1', workers: 1", "two machines have the address"),
+            ("name: b, connect: 'ssh://b'", "`b` has no nodes"),
+            ("name: b, connect: docker, workers: 1", "cannot reach `b`"),
+            ("name: b, connect: 'ssh://127.0.0.1:22', workers: 1", "cannot reach `b`"),
+            ("name: b, connect: 'docker://b', workers: 1, ports: ['80']", "no address with a port"),
+        ] {
+            let text = format!(
+                "machines: [{{ name: a, connect: 'ssh://192.0.2.1', controllers: 1 }}, {{ {second} }}]"
+            );
+            let findings = Config::parse(&text).unwrap_err().findings;
+            assert!(findings.iter().any(|it| it.message.contains(expected)), "{second}: {findings:?}");
+        }
+    }
+}

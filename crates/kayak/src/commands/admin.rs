@@ -1,0 +1,87 @@
+use std::io::Read as _;
+use std::process::ExitCode;
+
+use camino::{Utf8Path, Utf8PathBuf};
+use kayak_backup::{BackupError, Encrypted, Recipients};
+use kayak_core::format;
+use kayak_engine::driver::machines::{CHECKOUT, Record};
+use serde_json::json;
+
+use crate::backup::{ask_passphrase, new_passphrase, read_secret};
+use crate::context::Context;
+use crate::error::CommandError;
+use crate::{atomic_write, report};
+
+#[derive(clap::Subcommand)]
+pub enum AdminCommand {
+    /// Write the configuration and all keys of a cluster with `machines` to an encrypted file
+    ///
+    /// The machines with controllers have the same. The file has no objects and no volumes: `kayak backup` saves those.
+    Export(FileArgs),
+    /// Manage the cluster of such a file from this machine
+    ///
+    /// An old file is enough as long as one of its machines is still in the cluster.
+    Import(FileArgs),
+}
+
+#[derive(clap::Args)]
+pub struct FileArgs {
+    /// The file, in the format of `age`
+    file: Utf8PathBuf,
+
+    /// A file with the passphrase, instead of a prompt
+    #[arg(long, value_name = "FILE")]
+    passphrase_file: Option<Utf8PathBuf>,
+}
+
+pub fn run(cx: &Context, command: &AdminCommand) -> Result<ExitCode, CommandError> {
+    let (cluster, message) = match command {
+        AdminCommand::Export(args) => (export(cx, &args.file, args.passphrase_file.as_deref())?, "exported"),
+        AdminCommand::Import(args) => (import(cx, &args.file, args.passphrase_file.as_deref())?, "imported"),
+    };
+    report::result(cx.output, &json!({ "cluster": cluster }), &format!("{message} cluster `{cluster}`"))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn checkout(cx: &Context, cluster: &str) -> Result<Option<Record>, CommandError> {
+    Record::read(&cx.dirs.cluster(cluster).join(CHECKOUT)).map_err(CommandError::from_cause)
+}
+
+fn export(cx: &Context, file: &Utf8Path, passphrase: Option<&Utf8Path>) -> Result<String, CommandError> {
+    cx.require_access()?;
+    let name = cx.cluster_name()?;
+    let Some(record) = checkout(cx, &name)? else {
+        return Err(CommandError::usage(format!(
+            "cluster `{name}` has no `machines`, or none of them answers"
+        ))
+        .hint("`kayak backup` saves configuration and keys of every cluster"));
+    };
+    if file.exists() {
+        return Err(BackupError::Exists(file.to_string()).into());
+    }
+    let recipients = Recipients::passphrase(&new_passphrase(passphrase)?);
+    atomic_write::write(file, &recipients.encrypt(format::write(&record)?.as_bytes())?)?;
+    Ok(name)
+}
+
+fn import(cx: &Context, file: &Utf8Path, passphrase: Option<&Utf8Path>) -> Result<String, CommandError> {
+    let encrypted =
+        Encrypted::new(fs_err::File::open(file).map_err(|it| CommandError::from(it).of_usage())?)?;
+    let passphrase = passphrase.map_or_else(|| ask_passphrase("Passphrase: "), read_secret)?;
+    let mut json = Vec::new();
+    let refused = || CommandError::usage(format!("`{file}` is damaged, or not from `kayak admin export`"));
+    encrypted.decrypt(&passphrase)?.read_to_end(&mut json).map_err(|_| refused())?;
+    let record: Record = format::read(&json).map_err(|error| refused().hint(error.to_string()))?;
+    let name = record.cluster().map_err(CommandError::from_cause)?.ok_or_else(refused)?.config.name;
+    match checkout(cx, &name)? {
+        Some(present) if present.id == record.id => {}
+        None if !cx.dirs.assets(&name).exists() => {
+            record.check_out(&cx.dirs.cluster(&name), None).map_err(CommandError::from_cause)?;
+        }
+        Some(_) | None => {
+            return Err(CommandError::usage(format!("this machine has another cluster `{name}`"))
+                .hint("use another `KAYAK_STATE_DIR`; nothing was changed"));
+        }
+    }
+    Ok(name)
+}
