@@ -87,6 +87,7 @@ pub struct Config {
     pub workers: u32,
     /// What runs the nodes of a cluster without `machines`.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(example = &"local")]
     pub driver: DriverName,
     /// The machines that run the nodes, instead of this one. Each has its own `controllers` and `workers`.
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -11,7 +11,7 @@ use super::document::Document;
 use super::label::is_dns_label;
 use super::path::Path;
 use super::problem::Problem;
-use super::{Config, NetworkMode, Role};
+use super::{Config, NetworkMode, Role, is_default};
 
 /// What runs the nodes of a cluster without `machines`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -35,18 +35,19 @@ pub struct MachineSettings {
     pub name: String,
     /// How kayak reaches the machine: `ssh://[USER@]HOST[:PORT]` as root or with sudo, `docker://HOST[:PORT]` with TLS,
     /// `docker+ssh://[USER@]HOST[:PORT]`, `docker+unix://PATH`, `docker[:CONTEXT]` or `podman[:CONNECTION]`.
-    #[schemars(example = "ssh://root@192.0.2.10")]
+    #[schemars(example = "docker://192.0.2.10")]
     pub connect: String,
     /// The address at which the other machines reach this one. Default: that of the host in `connect`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(example = "192.0.2.10")]
     pub address: Option<IpAddr>,
     /// Number of control-plane nodes on this machine.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(example = 1)]
     pub controllers: u32,
     /// Number of worker nodes on this machine.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(example = 1)]
     pub workers: u32,
     /// Only with Docker and Podman: `ADDRESS:PORT` of the machine, with `/udp` for UDP, where the LoadBalancer Service
     /// with that port is reachable. Needs `network.publish: [eth0]`.

@@ -187,7 +187,10 @@ fn examples_in_the_annotated_default_are_valid() {
     };
     let text: String =
         annotated().lines().map(|line| uncomment(line).unwrap_or(line.to_owned()) + "\n").collect();
-    let config = Config::parse(&text).unwrap();
+    // `machines` replaces the numbers of nodes at the top level.
+    let machines = text.split("\n\n").find(|block| block.contains("\nmachines:")).unwrap();
+    assert_eq!(Config::parse(&format!("{machines}\nnetwork: {{ publish: [eth0] }}")).unwrap().workers, 1);
+    let config = Config::parse(&text.replace(machines, "")).unwrap();
     assert_eq!(config.nodes[0].name, "controller-0");
     assert_eq!(config.nodes[0].mounts[0].host, "/srv/media");
     assert!(config.pki.etcd_ca.is_some() || config.pki.kubernetes_ca.is_some());
