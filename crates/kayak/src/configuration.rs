@@ -26,6 +26,8 @@ pub struct Configuration {
     pub source: String,
     /// Whether the user has just given it: then it wins over edits of the configuration in the cluster.
     pub given: bool,
+    /// Whether the user has named its file, even if it is not `given`.
+    pub is_from_file: bool,
 }
 
 pub struct Rendering {
@@ -57,7 +59,7 @@ impl ConfigArgs {
                 if path == "-" { standard_input() } else { read(path) }.map_err(CommandError::of_usage)?;
             let configuration = Configuration::parse(cx, counts.write_into(&text), path.as_str())?;
             cx.choose(&configuration.config.name, Some(&configuration.config))?;
-            return Ok(Configuration { given: true, ..configuration });
+            return Ok(Configuration { given: true, is_from_file: true, ..configuration });
         }
         let given = counts != Counts::default();
         let (text, place) = match stored(cx).await? {
@@ -79,7 +81,7 @@ impl Configuration {
         if let Some(name) = &cx.cluster {
             config.name.clone_from(name);
         }
-        Ok(Self { config: config.validated()?, source: text, given: false })
+        Ok(Self { config: config.validated()?, source: text, given: false, is_from_file: false })
     }
 
     /// Whether the nodes are counted below `machines`, not at the top level.
@@ -124,7 +126,7 @@ impl Configuration {
     /// Reads a file that the configuration names. It must only exist when the configuration is given; later, the `kept` copy
     /// replaces a missing one. With `machines` it always does: they supply the configuration, and must not read this machine's files.
     fn file(&self, path: &Utf8Path, kept: Option<&str>) -> Result<String, CommandError> {
-        if !self.given && !self.config.machines.is_empty() {
+        if !self.given && !self.is_from_file && !self.config.machines.is_empty() {
             let missing = || CommandError::usage(format!("the cluster has no copy of `{path}`")).hint(REVIEW);
             return kept.map(str::to_owned).ok_or_else(missing);
         }

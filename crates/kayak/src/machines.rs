@@ -89,7 +89,7 @@ impl Context {
     pub fn publish_assets(&self, cluster: &str) -> Result<(), CommandError> {
         let Some(machines) = self.machines() else { return Ok(()) };
         block_on(async {
-            machines.publish(Some(&self.dirs.assets(cluster))).await.map_err(CommandError::from_cause)
+            machines.publish_assets(&self.dirs.assets(cluster)).await.map_err(CommandError::from_cause)
         })
     }
 }
@@ -132,7 +132,7 @@ pub fn advice(error: &(dyn Error + 'static)) -> Option<(Kind, Vec<String>)> {
         ),
         Some(MachinesError::OtherCluster(_) | MachinesError::OtherMachine { .. }) => (
             Kind::Usage,
-            "correct `name` and `connect`; if the cluster was created again, `kayak down --this-machine` here removes the former \
+            "correct `name` and `connect`; if the cluster was created again, `kayak down --this-machine` on your laptop removes the former \
              one's keys; nothing was changed",
         ),
         Some(MachinesError::Moved(_)) => {
@@ -140,8 +140,15 @@ pub fn advice(error: &(dyn Error + 'static)) -> Option<(Kind, Vec<String>)> {
         }
         Some(MachinesError::Lost) => (
             Kind::Usage,
-            "keep a present controller in the configuration until the new ones have joined; if all are lost, run `kayak down \
-             --skip-unreachable`, then `kayak restore`; nothing was changed",
+            "keep a present controller in the configuration until the new ones have joined; if all are lost, see \
+             docs/machines.md; nothing was changed",
+        ),
+        Some(MachinesError::Removed(_)) => {
+            (Kind::Usage, "run `kayak down --this-machine` there first; nothing was changed")
+        }
+        Some(MachinesError::Outdated) => (
+            Kind::Usage,
+            "run `kayak plan --config FILE` with the cluster's present configuration; nothing was changed",
         ),
         Some(MachinesError::Changed) => (Kind::Failed, "run the command again; nothing was changed"),
         Some(MachinesError::Container(_)) => (Kind::Usage, "run `kayak stop` first, which keeps all data"),

@@ -71,7 +71,7 @@ struct NoPlan {
 
 impl PlanFile {
     pub fn new(configuration: Configuration, named: Named, decision: Decision) -> Self {
-        let Configuration { config, source, given } = configuration;
+        let Configuration { config, source, given, .. } = configuration;
         Self { kayak: env!("CARGO_PKG_VERSION").into(), cluster: config.name, source, given, named, decision }
     }
 
@@ -127,7 +127,8 @@ mod tests {
         let phases = vec![Phase { id: PhaseId::Inject, steps, gate: vec![Check::ApiServes] }];
         let decision = Decision { plan: Plan { phases, skipped: Vec::new() }, observed };
         let config = kayak_core::config::Config::default();
-        let configuration = Configuration { config, source: "controllers: 1\n".into(), given: true };
+        let configuration =
+            Configuration { config, source: "controllers: 1\n".into(), given: true, is_from_file: true };
 
         let file = tempfile::NamedTempFile::new().unwrap();
         let path = Utf8Path::from_path(file.path()).unwrap();

@@ -111,8 +111,8 @@ impl Config {
         let [new, old] = [self, running].map(|config| serde_json::to_value(config).unwrap_or_default());
         EFFECTS.iter().find_map(|&(setting, effect)| {
             let reason = match effect {
-                // The files of a CA may move: `up` compares the CAs.
-                Effect::Refused(reason) if !setting.starts_with("pki.") => reason,
+                // The files of a CA may move: `up` compares the CAs. `driver` may become `machines`: `up` compares the machines.
+                Effect::Refused(reason) if !setting.starts_with("pki.") && setting != "driver" => reason,
                 Effect::Restart if setting == "storage.path" && !running.machines.is_empty() => VOLUMES,
                 Effect::Move if running.join => JOINED,
                 Effect::Move if !is_alone && !is_stopped => RUNNING,

@@ -20,7 +20,7 @@ pub enum AdminCommand {
     Export(FileArgs),
     /// Manage the cluster of such a file from this machine
     ///
-    /// An old file is enough as long as one of its machines is still in the cluster.
+    /// An old file is enough as long as one of its machines with a controller still has one.
     Import(FileArgs),
 }
 

@@ -45,11 +45,15 @@ pub fn run(cx: &Context, args: &DownArgs) -> Result<ExitCode, CommandError> {
     } else if !is_root() {
         return forget(cx, &name, args.yes);
     }
-    match cx.machines() {
-        Some(machines) if args.skip_unreachable => drop(machines.give_up(None)),
-        _ => {
-            cx.require_all_machines().map_err(|error| error.hint("`--skip-unreachable` removes the rest"))?;
+    if let Some(machines) = cx.machines() {
+        // If no machine answers, the laptop's network is the more likely cause.
+        if args.skip_unreachable && machines.has_open_connection() {
+            machines.give_up(None);
+        } else {
+            let hint = "`--skip-unreachable` removes it from those that answer, `--this-machine` only your copy of its keys";
+            cx.require_all_machines().map_err(|error| error.hint(hint))?;
         }
+        block_on(async { Ok(machines.require_current().await?) })?;
     }
     let was_known = cx.dirs.cluster(&name).exists();
     crate::volumes::print_deleted(cx, &name, |_| true);

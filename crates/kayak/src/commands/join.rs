@@ -171,7 +171,7 @@ pub fn run(cx: &Context, args: &JoinArgs) -> Result<ExitCode, CommandError> {
     }
     let config = join_client.invitation.configure(&joining).validated()?;
     let source = serde_json::to_string_pretty(&config)?;
-    let configuration = Configuration { config, source, given: true };
+    let configuration = Configuration { config, source, given: true, is_from_file: true };
     let registries = configuration.registries(&BTreeMap::new())?;
     let cluster = Cluster::resolve(configuration.config, &configuration.source, images, &facts)?;
     let cluster = join_client.invitation.join(cluster, &joining);

@@ -130,9 +130,13 @@ async fn configuration(
     let name = cx.cluster.as_ref().unwrap_or(&origin.cluster);
     let name = kayak_core::config::cluster_name(name).map_err(CommandError::usage)?;
     cx.choose(&name, None)?;
-    // The backup's machines may still have the cluster, with a newer configuration.
-    if let (false, Ok(saved)) = (cx.dirs.assets(&name).exists(), Config::parse(&origin.configuration)) {
-        cx.choose(&name, Some(&Config { name: name.clone(), ..saved }))?;
+    // Everybody who has the public key can write a backup, and must not choose where kayak logs in.
+    if !cx.dirs.assets(&name).exists()
+        && Config::parse(&origin.configuration).is_ok_and(|it| !it.machines.is_empty())
+    {
+        return Err(CommandError::usage("the backup is of a cluster with `machines`").hint(
+            "pass its configuration, which `kayak backup show` prints, with `--config`; nothing was changed",
+        ));
     }
     // The API may be the part that is lost.
     let text = asset_dir::read_cluster(&cx.dirs.assets(&name))?

@@ -47,7 +47,7 @@ pub fn run(cx: &Context, args: &ResumeArgs) -> Result<ExitCode, CommandError> {
     }
     if has_moved {
         let (config, source) = (kept.config.clone(), kept.source.clone());
-        let configuration = Configuration { config, source, given: false };
+        let configuration = Configuration { config, source, given: false, is_from_file: false };
         return apply(cx, &configuration, Named::default(), None, &args.run);
     }
     bring_up_kept(cx, &directory, &Named::keeping_programs(), &args.run)

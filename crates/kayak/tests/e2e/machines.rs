@@ -141,17 +141,18 @@ fn assert_only_peers_reach_the_tunnel(lan: &Lan, machine: &Machine, peer: &Machi
     let id =
         serde_json::from_str::<Value>(&links).unwrap()[0]["linkinfo"]["info_data"]["id"].as_u64().unwrap();
     let header = [[8, 0, 0, 0], (u32::try_from(id).unwrap() << 8).to_be_bytes()].concat();
-    let is_learned_from = |netns: &Netns, source: u8| {
+    let is_learned_from = |netns: &Netns, source: u8, port: u16| {
         let packet = [&header[..], &[0xff; 6], &[2, 0, 0, 0, 0xee, source], &[0x88, 0xb5], &[0; 50]].concat();
         netns.run(|| {
-            let socket = std::net::UdpSocket::bind((address(source), 0)).unwrap();
+            let socket = std::net::UdpSocket::bind((address(source), port)).unwrap();
             socket.send_to(&packet, (address(10), 8473)).unwrap();
         });
         succeed(machine.netns().command("bridge").args(["fdb", "show"]))
             .contains(&format!("02:00:00:00:ee:{source:02x}"))
     };
-    assert!(!is_learned_from(&lan.netns, 1), "a stranger on the LAN reaches the nodes");
-    assert!(is_learned_from(peer.netns(), 11), "the packet is good");
+    assert!(!is_learned_from(&lan.netns, 1, 700), "a stranger on the LAN reaches the nodes");
+    assert!(!is_learned_from(peer.netns(), 11, 7000), "every user of a peer reaches the nodes");
+    assert!(is_learned_from(peer.netns(), 11, 700), "the packet is good");
 }
 
 /// Another laptop needs nothing but the configuration.
@@ -208,6 +209,7 @@ pub fn each_machine_is_replaced_by_an_empty_one() {
     let admin =
         |verb| ["admin", verb, file.to_str().unwrap(), "--passphrase-file", passphrase.to_str().unwrap()];
     cluster.kayak(&admin("export"));
+    cluster.kayak(&["enable"]);
 
     boot_with_bundle(&mut new[0]);
     cluster.write_config(&config(&["name: loft, connect: 'ssh://root@192.0.2.20', controllers: 1"]));
@@ -244,6 +246,7 @@ pub fn each_machine_is_replaced_by_an_empty_one() {
         }
     }
     assert_nothing_is_left(&old[2]);
+    new[2].run(&["systemctl", "is-enabled", &format!("kayak-{NAME}")]);
     let members: Value = serde_json::from_str(&cluster.kayak(&["etcd", "members", "--output=json"])).unwrap();
     assert_eq!(members.as_array().unwrap().len(), 3, "{members}");
 
@@ -263,6 +266,8 @@ pub fn each_machine_is_replaced_by_an_empty_one() {
     cluster.expect(0, &["node", "list"], &["worker-0 (loft)"]);
 
     old[0].boot();
+    cluster.write_config(&config(&[&items[0], &items[1], &items[2], ATTIC]));
+    cluster.expect(2, &["up", "--config", cluster.config()], &["`attic` was removed from the cluster"]);
     old[0].install_kayak();
     succeed(&mut old[0].plain_command(&["kayak", "down", "--this-machine", "--yes"]));
     assert_nothing_is_left(&old[0]);

@@ -11,7 +11,7 @@ use kayak_core::plan::ContainerState;
 
 use super::engine::{self, State};
 use super::protocol::Request;
-use super::record::Summary;
+use super::record::{Record, Summary};
 use super::{Machine, Machines, MachinesError, guard};
 use crate::driver::local::disk;
 use crate::driver::{Cause, ClusterNetwork, ClusterSpec, Comparison, NodeId, Tunnel};
@@ -102,6 +102,7 @@ impl Machines {
         &self,
         is_enabled: bool,
     ) -> Result<BTreeMap<String, Vec<Utf8PathBuf>>, MachinesError> {
+        self.publish(|record| Ok(Record { is_enabled, ..record })).await?;
         let request = if is_enabled { Request::Enable } else { Request::Disable };
         let with_init = self.present().filter(|machine| machine.connection.login.container().is_none());
         let set = async |machine: &Machine| {
@@ -109,6 +110,18 @@ impl Machines {
             Ok::<_, Cause>((machine.name().to_owned(), changed.map_err(|error| machine.named(error))?))
         };
         Ok(try_join_all(with_init.map(set)).await?.into_iter().collect())
+    }
+
+    /// Gives the machine of a new node the service that the others have.
+    pub(super) async fn enable_like_others(&self, node: &NodeId) -> Result<(), Cause> {
+        let connection = &self.machine_of(&node.name)?.connection;
+        if self.record().is_enabled && connection.login.container().is_none() {
+            let enabled = connection.ask::<Vec<Utf8PathBuf>>(&Request::Enable).await;
+            if let Err(error) = enabled {
+                tracing::warn!("`{}` will not start at boot: {error}", node.name);
+            }
+        }
+        Ok(())
     }
 
     /// Removes the cluster from all machines, then this machine's files of it.
@@ -198,7 +211,7 @@ impl Machines {
                 tracing::warn!("{} is left: `{}`", leftover.thing, leftover.remedy);
             }
         }
-        self.publish(None).await?;
+        self.publish(Ok).await?;
         let cluster = self.record().cluster()?;
         // The tunnel no longer accepts the machine's packets.
         if let Some(cluster) = cluster.filter(|_| is_last) {

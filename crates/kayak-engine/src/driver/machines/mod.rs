@@ -249,7 +249,7 @@ impl Driver for Machines {
         with_bundle: bool,
         report: Listener<'_>,
     ) -> Result<(), DriverError> {
-        self.publish(Some(assets))
+        self.publish_assets(assets)
             .await
             .map_err(failed("give the machines the keys of cluster", &self.cluster))?;
         if !with_bundle {
@@ -318,7 +318,8 @@ impl Driver for Machines {
     }
 
     async fn create(&self, node: &NodeSpec) -> Result<(), DriverError> {
-        self.ask("create node", &node.id, Request::Create(node.clone())).await
+        self.ask::<()>("create node", &node.id, Request::Create(node.clone())).await?;
+        self.enable_like_others(&node.id).await.map_err(failed("create node", &node.id.name))
     }
 
     async fn update(&self, node: &NodeSpec) -> Result<(), DriverError> {

@@ -35,6 +35,10 @@ pub enum MachinesError {
         "the new `connect` of machine `{0}` leads to an empty machine, and the former one still has the nodes"
     )]
     Moved(String),
+    #[error("machine `{0}` was removed from the cluster, and still has its former nodes")]
+    Removed(String),
+    #[error("the cluster has changed, and none of the machines that this copy knows has a controller")]
+    Outdated,
     #[error("none of the configured machines with controllers has the cluster")]
     Lost,
     #[error("another kayak has changed the cluster meanwhile")]
@@ -206,7 +210,7 @@ impl Machines {
 
     /// Refuses configured machines that are not what the configuration says.
     pub(super) fn recognise(&self, summaries: &Summaries) -> Result<(), MachinesError> {
-        let own = self.record().id.clone();
+        let Record { id: own, machines: recorded, .. } = self.record().clone();
         self.configured().try_for_each(|(machine, _)| {
             let name = machine.name().to_owned();
             match summaries.get(&name) {
@@ -217,6 +221,12 @@ impl Machines {
                 }
                 Some(Ok(Summary::Replica { holder: Some(holder), .. })) if *holder != name => {
                     Err(MachinesError::OtherMachine { name, holder: holder.escape_debug().to_string() })
+                }
+                // Other nodes may have their names by now.
+                Some(Ok(Summary::Replica { .. }))
+                    if !own.is_empty() && recorded.iter().all(|it| it.name != name) =>
+                {
+                    Err(MachinesError::Removed(name))
                 }
                 Some(Ok(Summary::Replica { .. } | Summary::Nothing) | Err(_)) | None => Ok(()),
             }

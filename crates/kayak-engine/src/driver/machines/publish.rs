@@ -3,7 +3,6 @@
 use camino::Utf8Path;
 use futures::future::{join_all, try_join_all};
 use kayak_core::chain::chain;
-use kayak_core::cluster::Placement;
 
 use super::open::{Summaries, wait};
 use super::protocol::Request;
@@ -75,22 +74,43 @@ impl Machines {
                 return Err(MachinesError::Moved(holder));
             }
         }
-        let has_files = |(machine, placement): (&Machine, &Placement)| {
-            placement.has_controller()
-                && matches!(summaries.get(machine.name()), Some(Ok(Summary::Replica { has_files: true, .. })))
-        };
+        self.require_current().await?;
         let exists = self.record().revision > 0
             || summaries.values().any(|it| matches!(it, Ok(Summary::Replica { .. })));
-        if exists && !self.configured().any(has_files) { Err(MachinesError::Lost) } else { Ok(()) }
+        if exists && !self.has_keys(&summaries) { Err(MachinesError::Lost) } else { Ok(()) }
     }
 
-    /// Gives the machines a new revision if the placement has changed, or the files of an asset directory.
-    pub async fn publish(&self, assets: Option<&Utf8Path>) -> Result<(), Cause> {
-        let last = self.record().clone();
-        let mut record = Record { machines: self.placements(), ..last.clone() };
-        if let Some(assets) = assets {
-            record = record.with_assets(assets)?;
+    /// Refuses a record whose controllers were all replaced meanwhile. Its workers belong to a cluster that is alive.
+    pub async fn require_current(&self) -> Result<(), MachinesError> {
+        let (summaries, own) = (self.summaries_of_open().await, self.record().revision);
+        let is_newer =
+            |summary: &_| matches!(summary, &Ok(Summary::Replica { revision, .. }) if revision > own);
+        if summaries.values().any(is_newer) && !self.has_keys(&summaries) {
+            Err(MachinesError::Outdated)
+        } else {
+            Ok(())
         }
+    }
+
+    /// Whether a configured machine with a controller has the cluster's keys.
+    fn has_keys(&self, summaries: &Summaries) -> bool {
+        self.configured().filter(|(_, placement)| placement.has_controller()).any(|(machine, _)| {
+            matches!(summaries.get(machine.name()), Some(Ok(Summary::Replica { has_files: true, .. })))
+        })
+    }
+
+    /// Gives the machines a new revision if the files of an asset directory have changed, or the placement.
+    pub async fn publish_assets(&self, directory: &Utf8Path) -> Result<(), Cause> {
+        self.publish(|record| record.with_assets(directory)).await
+    }
+
+    /// Gives the machines a new revision if `change` changes the record, or if the placement has changed.
+    pub(super) async fn publish(
+        &self,
+        change: impl FnOnce(Record) -> Result<Record, Cause>,
+    ) -> Result<(), Cause> {
+        let last = self.record().clone();
+        let mut record = change(Record { machines: self.placements(), ..last.clone() })?;
         if record.id.is_empty() {
             let mut id = [0; 16];
             rustix::rand::getrandom(&mut id, rustix::rand::GetRandomFlags::empty())?;

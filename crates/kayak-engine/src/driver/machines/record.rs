@@ -26,6 +26,8 @@ pub struct Record {
     pub revision: u64,
     /// Also those that are no longer configured, until they are removed.
     pub machines: Vec<Placement>,
+    /// Whether machines start their nodes at boot, also those that come later.
+    pub(super) is_enabled: bool,
     /// The machine that has this copy.
     pub(super) holder: Option<String>,
     /// The asset directory. Machines without controllers have none.
@@ -154,8 +156,8 @@ impl Record {
             let is_below_file =
                 Utf8Path::new(path).ancestors().skip(1).any(|it| self.files.contains_key(it.as_str()));
             let is_harmless = match file {
-                // kayak sends these to nodes, and does not follow them.
-                File::Link(_) => path.starts_with("nodes/"),
+                // kayak sends these to nodes, and does not follow them. No directory of the assets has such a name.
+                File::Link(_) => path.starts_with("nodes/") && Utf8Path::new(path).extension() == Some("pem"),
                 File::Bytes(Base64(text)) => !path.starts_with("auth/") || is_self_contained(text),
             };
             if !is_inside || is_below_file || !is_harmless {
@@ -202,7 +204,7 @@ mod tests {
         let scratch = tempfile::tempdir().unwrap();
         let directory = Utf8Path::from_path(scratch.path()).unwrap();
         let old = record([("tls/old.key", text("1")), ("tls/ca.key", text("1"))]);
-        let new = record([("tls/ca.key", text("2")), ("nodes/a/link", File::Link("/var/x".into()))]);
+        let new = record([("tls/ca.key", text("2")), ("nodes/a/link.pem", File::Link("/var/x".into()))]);
         old.check_out(directory, None).unwrap();
         new.check_out(directory, Some(&old)).unwrap();
         assert!(Record::default().with_assets(&directory.join("assets")).unwrap() == new);
@@ -217,8 +219,9 @@ mod tests {
             record([("../x", text(""))]),
             record([("/etc/x", text(""))]),
             record([("tls/ca.key", File::Link("/root/.ssh/id".into()))]),
-            record([("nodes/a", File::Link("/etc".into())), ("nodes/a/passwd", text(""))]),
-            record([("nodes/./a", File::Link("/etc".into())), ("nodes/a/passwd", text(""))]),
+            record([("nodes/a.pem", File::Link("/etc".into())), ("nodes/a.pem/passwd", text(""))]),
+            record([("nodes/./a.pem", File::Link("/etc".into())), ("nodes/a.pem/passwd", text(""))]),
+            record([("nodes/a/etc", File::Link("/etc".into()))]),
             record([("auth/kubeconfig", user("exec: { command: sh }"))]),
             record([("auth/kubeconfig", user("tokenFile: /etc/shadow"))]),
         ] {

@@ -102,5 +102,5 @@ fn reader(origin: &Origin) -> Configuration {
         Config::parse(&origin.configuration).unwrap_or_default().network;
     let network = Network { nodes, pods, services, ..Network::default() };
     let config = Config { kubernetes: origin.minor_version(), network, ..Config::default() };
-    Configuration { config, source: String::new(), given: false }
+    Configuration { config, source: String::new(), given: false, is_from_file: false }
 }

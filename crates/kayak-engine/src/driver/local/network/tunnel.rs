@@ -12,6 +12,10 @@ use crate::preflight::interfaces;
 /// On narrower links the kernel fragments them.
 pub(super) const MTU: u32 = 1350;
 
+/// The source ports of the tunnel's packets. Only root on a peer can send from them, and Linux's NAT keeps them below 1024.
+const FIRST_PORT: u16 = 600;
+const LAST_PORT: u16 = 1023;
+
 /// Clusters on the same machines share the port, and differ in this number of 24 bits.
 fn network_id(cluster: &str) -> u32 {
     paths::metric(cluster) & 0x00ff_ffff
@@ -33,7 +37,7 @@ impl Tools {
             };
             let (id, port) = (network_id(cluster), tunnel.port);
             self.ip(&format!(
-                "link add name {link} mtu {MTU} type vxlan id {id} local {local} dstport {port}\n"
+                "link add name {link} mtu {MTU} type vxlan id {id} local {local} dstport {port} srcport {FIRST_PORT} {LAST_PORT}\n"
             ))
             .await?;
         }
@@ -54,7 +58,10 @@ pub(super) fn chains(cluster: &str, tunnel: &Tunnel) -> String {
     for peer in &tunnel.peers {
         let family = if peer.is_ipv4() { "ip" } else { "ip6" };
         // Only on the interface that leads to the peer.
-        let _ = writeln!(accepted, "    {packets} {family} saddr {peer} fib saddr . iif oif exists accept");
+        let _ = writeln!(
+            accepted,
+            "    {packets} udp sport <= {LAST_PORT} {family} saddr {peer} fib saddr . iif oif exists accept"
+        );
     }
     format!(
         "  chain tunnel_input {{
@@ -64,7 +71,7 @@ pub(super) fn chains(cluster: &str, tunnel: &Tunnel) -> String {
   }}
   chain tunnel_forward {{
     type filter hook forward priority filter - 1; policy accept;
-    iifname \"{bridge}\" oifname != \"{bridge}\" udp dport {port} drop comment \"pods would have a peer's address\"
+    {packets} drop comment \"pods and containers would get this machine's address\"
   }}
 {}",
         if tunnel.peers.is_empty() { String::new() } else { published(&bridge) }
