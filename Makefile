@@ -61,7 +61,8 @@ soak-simulator: deps ## Interrupt simulated runs at every point
 	KAYAK_SOAK=1 KAYAK_SIMULATOR_SEEDS=0-199 $(CARGO_TEST) --test simulator
 
 soak-settings: bundle ## Only the scenarios that change settings
-	KAYAK_SOAK=1 $(CARGO_TEST) --test e2e -- --include-ignored settings::
+	KAYAK_SOAK=1 $(CARGO_TARGET)/kayak-bench soak --kayak $(KAYAK) --rounds 0 --part settings $(SOAK_FLAGS) \
+		-- $(CARGO_TEST) --test e2e -- settings::
 
 soak-rounds: bundle ## Create and remove clusters, and kill kayak in between
 	$(CARGO_TARGET)/kayak-bench soak --kayak $(KAYAK) --rounds $(SOAK_ROUNDS) $(SOAK_FLAGS)

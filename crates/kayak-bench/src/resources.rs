@@ -64,7 +64,9 @@ impl Resources {
         let count = |resources: &Self, kind: &str| resources.0.get(kind).map_or(0, Vec::len);
         let kinds = self.0.keys().filter(|kind| ![NODE_PROCESS, GROUP].contains(kind));
         let grown = kinds.filter(|kind| count(self, kind) > count(before, kind));
-        grown.map(|kind| format!("{kind}: {}, before {}", count(self, kind), count(before, kind))).collect()
+        grown
+            .map(|kind| format!("{kind}: {}, before {}", self.0[kind].join(", "), count(before, kind)))
+            .collect()
     }
 }
 
@@ -154,7 +156,7 @@ mod tests {
         let (before, after) = (links(&["lo", "eth0"]), links(&["lo", "kayak-x"]));
         assert_eq!(after.differences(&before), ["new: link kayak-x", "gone: link eth0"]);
         assert_eq!(after.growth(&before), Vec::<String>::new());
-        assert_eq!(links(&["a", "b", "c"]).growth(&before), ["link: 3, before 2"]);
+        assert_eq!(links(&["a", "b", "c"]).growth(&before), ["link: a, b, c, before 2"]);
     }
 
     #[test]

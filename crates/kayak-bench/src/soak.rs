@@ -45,6 +45,9 @@ pub struct SoakArgs {
     then: Vec<String>,
 }
 
+/// The programs that a killed kayak ran in a node end when they next write to it.
+const SETTLE: Duration = Duration::from_secs(10);
+
 #[derive(Debug, Default, Serialize)]
 struct Soaked {
     seed: u64,
@@ -148,11 +151,16 @@ impl Soak {
 
     /// Compares the running cluster with that of the first round.
     async fn assert_no_growth(&mut self, when: &str) -> Result<(), BenchError> {
-        let (now, disk) = (Resources::inspect(&self.env).await?, disk_kib(&self.env.state).await?);
+        let (mut now, disk) = (Resources::inspect(&self.env).await?, disk_kib(&self.env.state).await?);
         let Some((first, first_disk)) = &self.up else {
             self.up = Some((now, disk));
             return Ok(());
         };
+        let start = Instant::now();
+        while !now.growth(first).is_empty() && start.elapsed() < SETTLE {
+            tokio::time::sleep(SETTLE / 20).await;
+            now = Resources::inspect(&self.env).await?;
+        }
         let mut grown = now.growth(first);
         if disk > first_disk + SLACK_KIB {
             grown.push(format!("disk: {disk} KiB, before {first_disk}"));
