@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use serde_json::{Map, Value};
+
 use super::numbering::Role;
+use crate::object::to_yaml;
 
 /// New numbers of nodes; `None` keeps a number.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -46,7 +49,7 @@ impl Counts {
 /// Sets a top-level field, or appends it.
 fn set_field(text: &str, field: &str, count: u32) -> String {
     let is_it = |line: &str| line.strip_prefix(field).is_some_and(|rest| rest.trim_start().starts_with(':'));
-    let mut lines: Vec<_> = text.lines().map(str::to_owned).collect();
+    let mut lines: Vec<_> = in_block_style(text).lines().map(str::to_owned).collect();
     match lines.iter_mut().find(|line| is_it(line)) {
         Some(line) => {
             let comment = line.find(" #").map_or("", |at| &line[at..]);
@@ -55,6 +58,21 @@ fn set_field(text: &str, field: &str, count: u32) -> String {
         None => lines.push(format!("{field}: {count}")),
     }
     lines.join("\n") + "\n"
+}
+
+/// Rewrites JSON, or YAML in braces, where no field has its own line. An invalid text stays, so that its errors are reported.
+fn in_block_style(text: &str) -> String {
+    let first = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'));
+    match serde_saphyr::from_str::<Map<String, Value>>(text) {
+        Ok(fields) if first.is_some_and(|line| line.starts_with('{')) => {
+            if fields.is_empty() {
+                String::new()
+            } else {
+                to_yaml(&fields.into())
+            }
+        }
+        Ok(_) | Err(_) => text.to_owned(),
+    }
 }
 
 #[cfg(test)]
@@ -88,5 +106,10 @@ mod tests {
             "# mine\nname: home\ncontrollers: 3 # for now\nnodes:\n- name: worker-0\n  workers: no\nworkers: 2\n"
         );
         assert_eq!(Counts::default().write_into(text), text);
+        assert_eq!(counts.write_into("{}"), counts.write_into(""));
+        assert_eq!(
+            counts.write_into(r#"{"name": "home", "workers": 1}"#),
+            "name: home\nworkers: 2\ncontrollers: 3\n"
+        );
     }
 }
