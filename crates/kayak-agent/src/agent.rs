@@ -13,7 +13,7 @@ use kayak_core::chain::chain;
 use kayak_core::format::FormatError;
 use kayak_core::names::KUBE_APISERVER;
 use kayak_core::node::{Frontend, NodeConfig};
-use kayak_core::paths::BINARY;
+use kayak_core::paths::{BINARY, REPORTED_CONTROLLERS};
 use kayak_core::ports::ETCD_CLIENT_PORT;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
@@ -148,7 +148,7 @@ impl Agent {
         Self {
             tasks: TaskGroups::default(),
             units: Supervisor::new(status_store.clone()),
-            controllers: Controllers::load(controllers::PATH.as_ref(), &status_store),
+            controllers: Controllers::load(REPORTED_CONTROLLERS.as_ref(), &status_store),
             is_taking_over: inherited.is_some(),
             clients: Clients {
                 limits: Limits::of_process(&status_store),
@@ -291,7 +291,7 @@ impl Agent {
             tasks.spawn(services::controller::run(config.clone(), member.client(), status_store.clone()));
             tasks.spawn(member.run((config.address, ETCD_CLIENT_PORT).into(), status_store.clone()));
             tasks.spawn(remote_members::run(config.clone(), controllers.clone(), status_store.clone()));
-            // If machines may join, only the API knows the number of controllers.
+            // If nodes may be promoted, only the API knows the number of controllers.
             if controller.signer.is_some() || config.candidate.is_some() {
                 tasks.spawn(replicas::run(kubeconfig.clone(), controllers.clone(), status_store.clone()));
             }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kayak_core::chain::chain;
+use kayak_core::cluster::Moved;
 use kayak_core::names::{CONTROLLERS_CONFIG_MAP, KUBE_APISERVER};
 use kayak_core::node::NodeConfig;
 use kube::Api;
@@ -24,8 +25,6 @@ use crate::files;
 use crate::load_balancer::{self, Peers};
 use crate::status::StatusStore;
 
-/// The last report of the API.
-pub(crate) const PATH: &str = "/var/lib/kayak/controllers.json";
 const RETRY: Duration = Duration::from_secs(1);
 const SUBJECT: &str = "controllers";
 const FILE_SUBJECT: &str = "controllers on disk";
@@ -52,6 +51,7 @@ struct Known {
     configured: Peers,
     /// From the API, in this run of the agent or an earlier one.
     reported: Frontends,
+    moved: Vec<Moved>,
     /// Whether `reported` is newer than `configured`.
     is_report_newer: bool,
 }
@@ -60,7 +60,9 @@ impl Known {
     /// Returns the other controllers. Until the API reports, either source may be outdated, so both are used: the load
     /// balancer ignores a controller that does not answer.
     fn peers(&self) -> Peers {
-        let reported = self.reported.iter().map(|(node, address)| (*address, node.clone()));
+        let reported = self.reported.iter().map(|(node, at)| {
+            (SocketAddr::new(Moved::correct(&self.moved, node, at.ip()), at.port()), node.clone())
+        });
         let configured = self.configured.clone().into_iter().filter(|_| !self.is_report_newer);
         let is_other =
             |(address, node): &(SocketAddr, String)| *node != self.node && Some(address.ip()) != self.address;
@@ -101,6 +103,7 @@ impl Controllers {
             // All addresses may have changed at once. Then the API is not where its last report says.
             known.is_report_newer &= known.configured == configured;
             known.configured = configured;
+            known.moved.clone_from(&config.moved);
             known.node.clone_from(&config.name);
             known.address = Some(config.address);
         });
@@ -259,6 +262,20 @@ mod tests {
         controllers.configure(&config(&[("cp-3", "10.1.0.9:6443")]));
         assert_eq!(peers(&controllers), ["cp-3 10.0.0.9:6443", "cp-3 10.1.0.9:6443"]);
         assert_eq!(Controllers::load(&path, &status_store).known.lock().unwrap().reported.len(), 2);
+    }
+
+    #[test]
+    fn outdated_report_does_not_replace_the_address_that_the_user_has_named() {
+        let root = tempfile::tempdir().unwrap();
+        let controllers = Controllers::load(&root.path().join("controllers.json"), &StatusStore::new());
+        let moved = vec![Moved { node: "cp-2".into(), from: [10, 0, 0, 3].into(), to: [10, 1, 0, 3].into() }];
+        controllers.configure(&NodeConfig { moved, ..config(&[]) });
+        for (reported, used) in
+            [("10.0.0.3:6443", "cp-2 10.1.0.3:6443"), ("10.2.0.3:6443", "cp-2 10.2.0.3:6443")]
+        {
+            controllers.report(data(&[("cp-2", reported)]));
+            assert_eq!(peers(&controllers), [used]);
+        }
     }
 
     #[tokio::test]

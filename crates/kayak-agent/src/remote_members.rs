@@ -50,8 +50,11 @@ pub(crate) async fn run(config: NodeConfig, mut peers: watch::Receiver<Peers>, s
 fn write(config: &NodeConfig, peers: &Peers) -> io::Result<()> {
     prepare::write_hosts(&add_hosts(config, peers))?;
     let path = Path::new(ETCD_REMOTE_MEMBERS_FILE);
+    let mut all = addresses(peers);
+    // No other file names a promoted node, whose member counts when it removes another one.
+    all.insert(config.name.clone(), config.address);
     // A map of names and addresses can always be serialized.
-    let text = serde_json::to_vec_pretty(&addresses(peers)).unwrap_or_default();
+    let text = serde_json::to_vec_pretty(&all).unwrap_or_default();
     if files::read_if_exists(path)?.is_none_or(|now| now != text) {
         files::write(path, &text)?;
     }

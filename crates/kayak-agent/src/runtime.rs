@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kayak_core::object::{Object, list};
 use kayak_core::paths::CRI_SOCKET;
 use kayak_cri::v1::{
     Container, ContainerFilter, ContainerState, ContainerStateValue, ListContainersRequest,
@@ -53,6 +54,18 @@ pub(crate) async fn stop(pod_uid: &str, name: &str, grace: Duration) -> Result<(
         let timeout = grace.as_secs().cast_signed();
         let stopped = runtime.stop_container(StopContainerRequest { container_id: container.id, timeout });
         stopped.await.map_err(RuntimeError::failed_to("stop a container"))?;
+    }
+    Ok(())
+}
+
+/// Pulls the images of a pod's manifest that the node does not have.
+pub(crate) async fn ensure_images(manifest: &str) -> Result<(), RuntimeError> {
+    for pod in Object::parse_all(manifest).unwrap_or_default() {
+        for image in list(&pod.value()["spec"]["containers"]).filter_map(|it| it["image"].as_str()) {
+            kayak_cri::ensure_image(CRI_SOCKET, image)
+                .await?
+                .map_err(RuntimeError::failed_to("pull an image"))?;
+        }
     }
     Ok(())
 }

@@ -13,7 +13,7 @@ use kayak_core::chain::chain;
 use kayak_core::format::{self, FormatError};
 use kayak_core::join::Invitation;
 use kayak_core::names::{INVITATION_CONFIG_MAP, INVITATION_KEY};
-use kayak_core::paths::{JOINED_CLUSTER, KUBELET_KUBECONFIG};
+use kayak_core::paths::{INVITATION_FILE, JOINED_CLUSTER, KUBELET_KUBECONFIG};
 use kayak_core::pki::MissingKey;
 use kube::Api;
 use kube::runtime::watcher;
@@ -77,12 +77,13 @@ async fn follow(status_store: &StatusStore) -> Result<Infallible, SettingsError>
 }
 
 /// Writes the files that differ. The agent and its units follow them.
-fn take_over(root: &Path, invitation: &str) -> Result<(), SettingsError> {
-    let invitation: Invitation = serde_json::from_str(invitation)?;
+fn take_over(root: &Path, text: &str) -> Result<(), SettingsError> {
+    let invitation: Invitation = serde_json::from_str(text)?;
     let on_disk = |path: &str| root.join(path.trim_start_matches('/'));
     // A node that an earlier version has started gets the file at its next start.
     let Some(own) = files::read_if_exists(&on_disk(JOINED_CLUSTER))? else { return Ok(()) };
-    for (path, content) in invitation.files(&format::read(&own)?)? {
+    let copy = (INVITATION_FILE.to_owned(), text.to_owned().into());
+    for (path, content) in invitation.files(&format::read(&own)?)?.into_iter().chain([copy]) {
         let (path, Content::File(content)) = (on_disk(&path), content) else { continue };
         if files::read_if_exists(&path)?.is_none_or(|now| now != content) {
             tracing::info!("new settings: {}", path.display());

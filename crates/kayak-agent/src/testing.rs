@@ -56,6 +56,7 @@ pub(crate) fn node_config() -> NodeConfig {
         controller: None,
         candidate: None,
         joined: false,
+        moved: Vec::new(),
     }
 }
 

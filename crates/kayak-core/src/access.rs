@@ -6,9 +6,10 @@ use crate::admission;
 use crate::cluster::{Cluster, Node, Role};
 use crate::join::{self, Reserved};
 use crate::names::{
-    ADMINS_GROUP, AGENTS_GROUP, CLUSTER_CONFIG_KEY, CLUSTER_CONFIG_MAP, CONTROLLER_AGENTS_GROUP,
-    CONTROLLER_LABEL, CONTROLLERS_CONFIG_MAP, INVITATION_CONFIG_MAP, JOINED_CONFIG_MAP, LEADER_ELECTED,
-    MACHINE_LABEL, NODES_CONFIG_MAP, RESERVED_KEY, SHARED_SECRETS_CONFIG_MAP, VIP_LEASE, WORKER_LABEL,
+    ADMINS_GROUP, AGENTS_GROUP, CANDIDATES_KEY, CLUSTER_CONFIG_KEY, CLUSTER_CONFIG_MAP,
+    CONTROLLER_AGENTS_GROUP, CONTROLLER_LABEL, CONTROLLERS_CONFIG_MAP, INVITATION_CONFIG_MAP,
+    JOINED_CONFIG_MAP, LEADER_ELECTED, MACHINE_LABEL, NODES_CONFIG_MAP, RESERVED_KEY,
+    SHARED_SECRETS_CONFIG_MAP, VIP_LEASE, WORKER_LABEL,
 };
 use crate::object::{
     Object, ObjectId, cluster_role, cluster_role_binding, config_map, group, object, role_with_binding,
@@ -92,6 +93,10 @@ pub fn facts(cluster: &Cluster) -> Vec<Object> {
         // Sets of strings and addresses always serialize.
         nodes[RESERVED_KEY] = json!(serde_json::to_string(&Reserved::of(cluster)).unwrap_or_default());
     }
+    let candidates: Vec<_> = cluster.nodes.iter().filter(|node| cluster.may_control(node)).collect();
+    if !candidates.is_empty() {
+        nodes[CANDIDATES_KEY] = json!(json!(candidates).to_string());
+    }
     let controllers: Value =
         cluster.controllers().map(|n| (n.name.clone(), n.at(API_PORT).to_string())).collect();
     let mut objects: Vec<_> = cluster.nodes.iter().map(|node| node_object(cluster, node)).collect();
@@ -130,6 +135,9 @@ pub fn facts(cluster: &Cluster) -> Vec<Object> {
     objects.extend(admission::everywhere(cluster));
     objects.extend(admission::services(cluster));
     objects.extend(join::objects(cluster));
+    if cluster.promotes_nodes() {
+        objects.extend(join::control::objects());
+    }
     objects
 }
 
@@ -142,31 +150,35 @@ fn names_of(node: &Node) -> String {
 /// The Node object with the node's role, labels and taints. A kubelet may set only few labels, and taints only when
 /// it creates the object. If the object exists already, the kubelet adopts it.
 fn node_object(cluster: &Cluster, node: &Node) -> Object {
-    let role = match node.role {
-        Role::Controller => CONTROLLER_LABEL,
-        Role::Worker => WORKER_LABEL,
+    let label = &cluster.config.controller_label;
+    let mut labels = match node.role {
+        Role::Controller => json!({ CONTROLLER_LABEL: "", &label.name: label.value }),
+        Role::Worker => json!({ WORKER_LABEL: "" }),
     };
-    let mut value = json!({
-        "apiVersion": "v1",
-        "kind": "Node",
-        "metadata": { "name": node.name, "labels": { role: "" } },
-    });
-    if node.role == Role::Controller {
-        let label = &cluster.config.controller_label;
-        value["metadata"]["labels"][&label.name] = json!(label.value);
-    }
     if let Some(machine) = cluster.machine_of(&node.name) {
-        value["metadata"]["labels"][MACHINE_LABEL] = json!(machine.name);
+        labels[MACHINE_LABEL] = json!(machine.name);
     }
-    let settings = cluster.settings(node);
-    for (name, label) in settings.iter().flat_map(|settings| &settings.labels) {
-        value["metadata"]["labels"][name] = json!(label);
+    let is_tainted = node.role == Role::Controller && cluster.has_workers();
+    let taint = is_tainted.then(|| json!({ "key": CONTROLLER_LABEL, "effect": "NoSchedule" }));
+    with_settings(cluster, &node.name, labels, taint)
+}
+
+/// The labels and taints of nodes that joined. Plans apply them only to nodes that exist.
+pub(crate) fn joined_nodes(cluster: &Cluster) -> Vec<Object> {
+    let joined = cluster.config.nodes.iter().filter(|it| cluster.nodes.iter().all(|own| own.name != it.name));
+    joined.map(|settings| with_settings(cluster, &settings.name, json!({}), None)).collect()
+}
+
+/// A node whose machine has taken the cluster over may be listed twice: as `controller-0`, and by its name.
+fn with_settings(cluster: &Cluster, name: &str, mut labels: Value, taint: Option<Value>) -> Object {
+    let settings = || cluster.config.nodes.iter().filter(|settings| settings.name == name);
+    for (key, value) in settings().flat_map(|settings| &settings.labels) {
+        labels[key] = json!(value);
     }
-    let mut taints: Vec<_> =
-        settings.iter().flat_map(|settings| &settings.taints).map(|taint| json!(taint)).collect();
-    if node.role == Role::Controller && cluster.has_workers() {
-        taints.push(json!({ "key": CONTROLLER_LABEL, "effect": "NoSchedule" }));
-    }
+    let mut value =
+        json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "name": name, "labels": labels } });
+    let taints: Vec<_> =
+        settings().flat_map(|it| &it.taints).map(|taint| json!(taint)).chain(taint).collect();
     if !taints.is_empty() {
         value["spec"]["taints"] = json!(taints);
     }

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use ipnet::IpNet;
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, Node, Role};
+use crate::cluster::{Cluster, Node};
 use crate::config::{Config, ControllerLabel, NetworkMode};
 use crate::names::{
     ETCD_CLIENT_SIGNER, ETCD_MEMBER_SIGNER, JOINED_CONFIG_MAP, NETWORK_POLICY_WARNING, SHARED_SECRETS_SIGNER,
@@ -211,12 +211,13 @@ pub(crate) fn services(cluster: &Cluster) -> [Object; 2] {
     rule.objects()
 }
 
-/// Workers of this machine have no etcd member, and the DaemonSet of API servers would wait for one at every rollout.
+/// Workers without `mayControl` get no etcd member, and the DaemonSet of API servers would wait for one at every rollout.
 fn workers(cluster: &Cluster) -> Option<Rule<'static>> {
-    let workers = cluster.nodes.iter().filter(|node| node.role == Role::Worker);
+    let workers = cluster.nodes.iter().filter(|node| !cluster.can_be_controller(node));
     let workers: Vec<_> = workers.map(|node| format!("'{}'", node.name)).collect();
     let label = &cluster.config.controller_label;
-    (!workers.is_empty()).then(|| Rule {
+    // Also with an empty list: the former policy would stay.
+    cluster.has_workers().then(|| Rule {
         name: "kayak-workers",
         requests: vec![resources("", "v1", &["nodes"], &["CREATE", "UPDATE"])],
         selector: Some(has_label(label)),
@@ -224,9 +225,10 @@ fn workers(cluster: &Cluster) -> Option<Rule<'static>> {
             becomes_a_controller(label),
             ("is-a-worker", format!("object.metadata.name in [{}]", workers.join(", "))),
         ],
-        message: "'node `' + object.metadata.name + '` is a worker by the configuration: `kayak up --controllers N` \
-                  makes more controllers'"
-            .into(),
+        message:
+            "'node `' + object.metadata.name + '` may not become a controller: set `mayControl: true` for it \
+                  below `nodes` in the configuration'"
+                .into(),
         ..Rule::default()
     })
 }
@@ -251,7 +253,7 @@ pub(crate) fn joined(cluster: &Cluster) -> Vec<Object> {
 /// not allow that.
 fn may_control(cluster: &Cluster) -> Rule<'static> {
     let label = &cluster.config.controller_label;
-    let own = cluster.controllers().map(|node| format!("'{}'", node.name)).collect::<Vec<_>>().join(", ");
+    let own = cluster.nodes.iter().map(|node| format!("'{}'", node.name)).collect::<Vec<_>>().join(", ");
     Rule {
         name: "kayak-controllers",
         requests: vec![resources("", "v1", &["nodes"], &["CREATE", "UPDATE"])],

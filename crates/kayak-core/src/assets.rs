@@ -270,5 +270,8 @@ fn manifests(cluster: &Cluster, keys: &KeyStore) -> Result<Vec<(String, Vec<Obje
     for (_, objects) in &mut manifests {
         *objects = std::mem::take(objects).into_iter().map(|o| o.labelled().stamped()).collect();
     }
+    // Without kayak's label, so that a node does not count as stale when it leaves the configuration.
+    let joined: Vec<_> = access::joined_nodes(cluster).into_iter().map(Object::stamped).collect();
+    manifests.extend((!joined.is_empty()).then(|| ("06-joined-nodes".to_owned(), joined)));
     Ok(manifests)
 }

@@ -17,7 +17,7 @@ mod placement;
 pub use crate::config::Role;
 pub use images::Images;
 pub use machine::{InterfaceAddress, MachineFacts, NODE_CA_BUNDLE, ResolveError};
-pub use nodes::Node;
+pub use nodes::{Moved, Node};
 pub use placement::{Placement, PlacementError, place, with_stale};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,6 +52,8 @@ pub struct Joined {
     /// Whether the node becomes a controller when it gets the controllers' label.
     #[serde(default)]
     pub may_control: bool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub moved: Vec<Moved>,
 }
 
 /// What a cluster with `network.mode: host` uses of the machine's network.
@@ -137,16 +139,23 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// Gives controllers of the cluster that this machine has joined other addresses.
+    #[must_use]
+    pub fn with_moved(mut self, moved: Vec<Moved>) -> Self {
+        if let Some(joined) = &mut self.joined {
+            joined.controllers.retain(|node| moved.iter().all(|it| it.node != node.name));
+            joined.controllers.extend(moved.iter().map(|it| Node::controller_at(&it.node, it.to)));
+            joined.moved = moved;
+        }
+        self
+    }
+
     /// Returns `None` if the nodes have a network of their own.
     pub fn host_network(&self) -> Option<HostNetwork> {
-        let interface = match self.config.network.mode {
-            NetworkMode::Bridge => return None,
-            NetworkMode::Host => self.config.network.interface.clone()?,
-        };
         let ports = AT_ADDRESS.map(|(port, _)| (port, port));
-        let node = self.nodes.first()?;
+        let node = self.nodes.first().filter(|_| self.config.network.mode == NetworkMode::Host)?;
         Some(HostNetwork {
-            interface,
+            interface: self.interface(node)?,
             address: node.address,
             second_address: node.second_address,
             vip: self.config.api.vip,
@@ -194,6 +203,43 @@ impl Cluster {
 
     pub fn settings(&self, node: &Node) -> Option<&NodeSettings> {
         self.config.nodes.iter().find(|settings| settings.name == node.name)
+    }
+
+    /// Whether the label of controllers promotes and demotes a node.
+    pub fn may_control(&self, node: &Node) -> bool {
+        match &self.joined {
+            Some(joined) => joined.may_control,
+            None => self.settings(node).is_some_and(|settings| settings.may_control),
+        }
+    }
+
+    /// Whether a node is a controller, or may become one.
+    pub fn can_be_controller(&self, node: &Node) -> bool {
+        node.role == Role::Controller || self.may_control(node)
+    }
+
+    /// Whether the cluster may have more controllers than its configuration.
+    pub fn promotes_nodes(&self) -> bool {
+        self.config.join || self.config.nodes.iter().any(|settings| settings.may_control)
+    }
+
+    /// Returns the interface of a node with `network.mode: host`.
+    pub fn interface(&self, node: &Node) -> Option<String> {
+        self.config.interface(self.machine_of(&node.name).map(|machine| machine.name.as_str()))
+    }
+
+    /// Gives the first node another name than `controller-0`, which still stands for it in the configuration. A node that
+    /// joined keeps its name when its machine takes the cluster over.
+    #[must_use]
+    pub fn with_first_node(mut self, name: &str) -> Self {
+        if let Some(node) = self.nodes.first_mut() {
+            let former = std::mem::replace(&mut node.name, name.into());
+            // The item with the node's own name has only labels and taints, and must not hide the other one.
+            self.config.nodes.sort_by_key(NodeSettings::is_of_joined);
+            let settings = self.config.nodes.iter_mut().filter(|settings| settings.name == former);
+            settings.for_each(|settings| settings.name = name.into());
+        }
+        self
     }
 
     /// Returns the machine of a node, if the cluster has `machines`.

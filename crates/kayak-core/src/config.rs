@@ -18,6 +18,7 @@ mod backup;
 mod change;
 mod check;
 mod components;
+mod connect;
 mod counts;
 mod document;
 mod explain;
@@ -49,12 +50,13 @@ pub use components::{
     Amounts, Components, DnsSettings, Environment, ExtraArgs, FlagValue, Kubelet, Overrides, ProxySettings,
     Resources,
 };
+pub use connect::Connect;
 pub use counts::Counts;
 use document::Document;
 pub use finding::{ConfigError, Finding, Place};
 pub use label::{ControllerLabel, is_dns_label, label};
 pub use load_balancer::LoadBalancerSettings;
-pub use machines::{Connect, DriverName, MachineSettings, published_port};
+pub use machines::{DriverName, MachineSettings, published_port};
 pub use network::{Network, NetworkBackend, NetworkMode, NetworkProvider};
 pub use nodes::{MountSettings, NodeSettings, Taint, TaintEffect};
 pub(crate) use numbering::host;

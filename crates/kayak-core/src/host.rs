@@ -53,7 +53,7 @@ pub fn is_seed(node_path: &str) -> bool {
 /// Whether containerd, the kubelet or a part of the agent restarts when a file changes.
 pub(crate) fn is_of_units(node_path: &str) -> bool {
     const DIRECTORIES: [&str; 2] = ["/etc/kubernetes/containerd/", "/etc/kubernetes/kubelet/"];
-    [NODE_CONFIG, CA_FILE, registry::LOGINS].contains(&node_path)
+    [NODE_CONFIG, control::CONFIG_FILE, CA_FILE, registry::LOGINS].contains(&node_path)
         || DIRECTORIES.iter().any(|directory| node_path.starts_with(directory))
 }
 
@@ -65,7 +65,7 @@ pub fn files(cluster: &Cluster, node: &Node, keys: &KeyStore) -> Result<Files, M
     files.insert(CA_FILE.into(), keys.ca(Authority::Kubernetes)?.to_owned().into());
     files.extend(kubelet_identity(cluster, node, keys)?);
     files.extend(registry::files(cluster, keys)?.into_iter().map(|(path, text)| (path, text.into())));
-    if let Some(candidate) = control::candidate(cluster) {
+    if let Some(candidate) = control::candidate(cluster, node) {
         // The agent writes its certificate and key to another file later.
         let id = format!("{}-kubelet", node.name);
         let identity = [candidate.agent_file.clone(), candidate.agent_file];
@@ -86,7 +86,7 @@ pub fn settings(cluster: &Cluster, node: &Node) -> Result<Files, MissingKey> {
     let units = units::config_files(cluster, node);
     let mut files: Files = units.into_iter().map(|(path, text)| (path.into(), text.into())).collect();
     files.insert(NODE_CONFIG.into(), node_config(cluster, node).into());
-    if let Some(candidate) = control::candidate(cluster) {
+    if let Some(candidate) = control::candidate(cluster, node) {
         let acting = control::acting(node);
         files.insert(candidate.config_file, node_config(cluster, &acting).into());
         files.insert(candidate.member_file, control::member_manifest(cluster, &acting)?.into());
@@ -154,7 +154,7 @@ fn config(cluster: &Cluster, node: &Node) -> NodeConfig {
         name: node.name.clone(),
         address: node.address,
         second_address: node.second_address,
-        interface: cluster.config.network.interface.clone(),
+        interface: cluster.interface(node),
         hosts: hosts(cluster, node),
         nameservers: cluster.nameservers.clone(),
         sysctls: sysctls(cluster),
@@ -184,8 +184,9 @@ fn config(cluster: &Cluster, node: &Node) -> NodeConfig {
                 max_pods: units::max_pods(cluster),
             }),
         }),
-        candidate: control::candidate(cluster),
+        candidate: control::candidate(cluster, node),
         joined: cluster.joined.is_some(),
+        moved: cluster.joined.iter().flat_map(|joined| joined.moved.clone()).collect(),
         services: crate::services::Mode::of(&cluster.config.network),
         publishes_with_others: cluster.machines.len() > 1 && !cluster.config.network.publish.is_empty(),
         metrics: cluster.config.metrics.prometheus_namespace.is_some(),
@@ -198,10 +199,10 @@ fn hosts(cluster: &Cluster, node: &Node) -> BTreeMap<String, IpAddr> {
     named.map(|n| (n.name.clone(), n.address)).collect()
 }
 
-/// If machines may join, every controller signs certificates of new etcd members.
+/// If nodes may be promoted, every controller signs certificates of new etcd members.
 fn signer(cluster: &Cluster) -> Option<Signer> {
     let file = |kind: &str| format!("{SECRETS_DIR}/{PKI}/{}.{kind}", Authority::Etcd.id());
-    cluster.config.join.then(|| Signer { certificate_file: file("crt"), key_file: file("key") })
+    cluster.promotes_nodes().then(|| Signer { certificate_file: file("crt"), key_file: file("key") })
 }
 
 fn etcd_client() -> EtcdClient {

@@ -45,11 +45,17 @@ pub fn administrator(cluster: &Cluster, keys: &KeyStore, id: &str) -> Result<Sec
     let id = own.map_or_else(|| id.to_owned(), |node| format!("{}-kubelet", node.name));
     let id = id.as_str();
     let pair = keys.pair(id)?;
-    let mut file = kubeconfig(cluster, &cluster.api_url(), keys, id, &embedded_user(pair))?;
+    // Its node knows the present controllers; those that it joined may be gone.
+    let usual = if own.is_some() { Cluster::local_api_url() } else { cluster.api_url() };
+    let mut file = kubeconfig(cluster, &usual, keys, id, &embedded_user(pair))?;
+    if cluster.config.join {
+        // The certificate does not have the addresses of controllers that joined.
+        file["clusters"][0]["cluster"]["tls-server-name"] = json!(API_SERVER_NAME);
+    }
     let user = file["users"][0]["name"].clone();
     let server = |node: &Node| format!("https://{}", node.at(API_PORT));
     let controllers: Vec<_> = cluster.all_controllers().collect();
-    let is_needed = |node: &Node| controllers.len() > 1 || server(node) != cluster.api_url();
+    let is_needed = |node: &Node| controllers.len() > 1 || server(node) != usual;
     for node in controllers.iter().filter(|node| is_needed(node)) {
         let name = format!("{}-{}", cluster.name(), node.name);
         let mut entry = file["clusters"][0].clone();

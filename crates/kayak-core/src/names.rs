@@ -63,6 +63,8 @@ pub const NODES_CONFIG_MAP: &str = "kayak-nodes";
 /// The key in [`NODES_CONFIG_MAP`] with the names and addresses that no joining machine may have. It is no valid name
 /// of a node.
 pub const RESERVED_KEY: &str = "_reserved";
+/// The key in [`NODES_CONFIG_MAP`] with the workers that have `mayControl`: a JSON list of [`Node`](crate::cluster::Node).
+pub const CANDIDATES_KEY: &str = "_candidates";
 /// The ConfigMap in `kube-system` with the cluster's configuration as last applied.
 pub const CLUSTER_CONFIG_MAP: &str = "kayak-config";
 /// The key in [`CLUSTER_CONFIG_MAP`].
@@ -103,3 +105,5 @@ pub const ETCD_CLIENT_SIGNER: &str = "kayak.internal/etcd-client";
 pub const SHARED_SECRETS_SIGNER: &str = "kayak.internal/shared-secrets";
 /// The signer of controllers' agents' certificates for the API.
 pub const AGENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
+/// A placeholder in the manifest of a promoted node's etcd member, for the digest of its future certificates.
+pub const INPUTS: &str = "@certificates@";

@@ -67,6 +67,8 @@ pub struct NodeConfig {
     /// Whether the node's machine has joined the cluster of another one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub joined: bool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub moved: Vec<crate::cluster::Moved>,
     /// The addresses of LoadBalancer Services.
     #[serde(default, skip_serializing_if = "crate::config::is_default")]
     pub services: services::Mode,

@@ -16,10 +16,14 @@ pub const LOG_DIR: &str = "/var/log/kayak";
 pub const UNITS_DIR: &str = "/run/kayak/units";
 /// Name servers that pods may inherit: the kubelet's `resolvConf`.
 pub const RESOLV_CONF: &str = "/run/kayak/resolv.conf";
-/// Present while a node that joined acts as a controller.
+/// Present while a label makes a worker a controller.
 pub const ACTING_FILE: &str = "/var/lib/kayak/acts-as-controller";
 /// On a machine that joined: its [`Cluster`](crate::cluster::Cluster).
 pub const JOINED_CLUSTER: &str = "/etc/kubernetes/kayak/joined.json";
+/// On a machine that joined: the last [`Invitation`](crate::join::Invitation) that its node has followed.
+pub const INVITATION_FILE: &str = "/var/lib/kayak/invitation.json";
+/// The controllers as the API reported them last: a JSON object, node name to the address and port of its API server.
+pub const REPORTED_CONTROLLERS: &str = "/var/lib/kayak/controllers.json";
 /// Checkpoints' generations, one directory per component.
 pub const CHECKPOINTS_DIR: &str = "/var/lib/kayak/checkpoints";
 

@@ -34,6 +34,17 @@ pub const S3_CREDENTIALS: &str = "auth/s3.env";
 /// The suffix of a root's successor until it signs.
 pub const NEXT: &str = ".next";
 
+/// Returns the names of the files in [`KeyStore::root_files`].
+pub fn root_file_names() -> impl Iterator<Item = String> {
+    let cas =
+        Authority::ALL.into_iter().flat_map(|ca| ["crt", "key"].map(|kind| format!("{}.{kind}", ca.id())));
+    cas.chain([
+        format!("{SERVICE_ACCOUNT}.pub"),
+        format!("{SERVICE_ACCOUNT}.key"),
+        format!("{ENCRYPTION}.key"),
+    ])
+}
+
 /// Whether an id or file stem is that of a CA or of a key on which the whole cluster depends.
 pub fn is_root(id: &str) -> bool {
     let id = id.strip_suffix(NEXT).unwrap_or(id);

@@ -12,6 +12,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::backup::Schedule;
 use crate::cluster::Cluster;
+use crate::join::ClusterCopy;
 use crate::names::{
     CA_KEY, KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_SCHEDULER, METRICS_SERVER,
     SHARED_SECRETS_CONFIG_MAP, SHARED_SECRETS_KEY,
@@ -24,9 +25,12 @@ use crate::{component, format};
 /// the asset directory.
 pub const PKI: &str = "pki";
 /// The directories of the files, below [`crate::paths::SECRETS_DIR`].
-pub const DIRECTORIES: [&str; 5] =
-    [PKI, KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_SCHEDULER, METRICS_SERVER];
+pub const DIRECTORIES: [&str; 6] =
+    [PKI, "cluster", KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_SCHEDULER, METRICS_SERVER];
 
+/// The [`ClusterCopy`]. Agents of earlier versions do not read its directory, so it does not change their digest after
+/// `kayak upgrade undo`.
+pub const CLUSTER_COPY: &str = "cluster/copy.json";
 /// The file with the names in the shared certificates: it changes the digest when they change.
 const NAMES: &str = "names";
 
@@ -45,7 +49,8 @@ pub fn render(cluster: &Cluster, keys: &KeyStore) -> Result<SharedSecrets, Missi
     let files = directories.flat_map(|(directory, files)| {
         files.into_iter().map(move |(name, content)| (format!("{directory}/{name}"), content))
     });
-    Ok(files.collect())
+    let copy = || format::write(&ClusterCopy::of(cluster, keys)).unwrap_or_default();
+    Ok(files.chain(cluster.promotes_nodes().then(|| (CLUSTER_COPY.into(), Secret::new(copy())))).collect())
 }
 
 fn names(cluster: &Cluster) -> String {
@@ -69,9 +74,9 @@ pub fn digest(files: &SharedSecrets) -> String {
     hex(&hash.finalize())
 }
 
-/// The ConfigMap that announces new files to controllers on other machines. `None` if no machine may join.
+/// The ConfigMap that announces new files to promoted controllers. `None` if there can be none.
 pub(crate) fn digest_object(cluster: &Cluster, keys: &KeyStore) -> Result<Option<Object>, MissingKey> {
-    if !cluster.config.join {
+    if !cluster.promotes_nodes() {
         return Ok(None);
     }
     let ca = keys.ca(Authority::Kubernetes)?;

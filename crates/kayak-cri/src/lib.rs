@@ -45,6 +45,23 @@ pub async fn connect(socket: impl AsRef<Path>) -> Result<RuntimeClient, ConnectE
     Ok(RuntimeClient::new(channel(socket.as_ref()).await?).max_decoding_message_size(16 << 20))
 }
 
+/// Pulls an image, unless the runtime has it.
+pub async fn ensure_image(
+    socket: impl AsRef<Path>,
+    reference: &str,
+) -> Result<Result<(), tonic::Status>, ConnectError> {
+    let mut client = v1::image_service_client::ImageServiceClient::new(channel(socket.as_ref()).await?);
+    let image = Some(v1::ImageSpec { image: reference.into(), ..v1::ImageSpec::default() });
+    let status = client.image_status(v1::ImageStatusRequest { image: image.clone(), verbose: false }).await;
+    Ok(match status.map(|status| status.into_inner().image) {
+        Ok(None) => client
+            .pull_image(v1::PullImageRequest { image, ..v1::PullImageRequest::default() })
+            .await
+            .map(drop),
+        found => found.map(drop),
+    })
+}
+
 /// Lists the images that the kubelet does not delete: those of the cluster, and those that users loaded.
 pub async fn pinned_images(
     socket: impl AsRef<Path>,

@@ -65,8 +65,10 @@ pub fn writes(dir: &Utf8Path, assets: &Assets) -> Result<Vec<Write>, AssetDirErr
         writes.push(Write { path: RENDERED.into(), content: Some(either) });
     }
     let desired = |path: &str| assets.files.get(path).cloned();
-    let others = stale.iter().filter(|path| *path != RENDERED);
-    writes.extend(others.map(|path| Write { path: path.clone(), content: desired(path) }));
+    let mut others: Vec<_> = stale.iter().filter(|path| *path != RENDERED).collect();
+    // A machine that takes a cluster over counts as joined until it has all keys.
+    others.sort_by_key(|path| *path == CLUSTER_FILE && there.contains_key(CLUSTER_FILE));
+    writes.extend(others.into_iter().map(|path| Write { path: path.clone(), content: desired(path) }));
     if let Some(content) = desired(RENDERED).filter(|_| !stale.is_empty()) {
         writes.push(Write { path: RENDERED.into(), content: Some(content) });
     }
@@ -175,7 +177,11 @@ pub fn read_keys(dir: &Utf8Path) -> Result<KeyStore, AssetDirError> {
 
 /// Reads the directory `tls` of assets, or a controller's copy of the CAs and shared keys.
 pub fn read_tls(dir: &Utf8Path) -> Result<KeyStore, AssetDirError> {
-    let mut texts = read_texts(dir)?;
+    read_texts(dir).map(keys_of)
+}
+
+/// Makes a key store of the texts of files in `tls`, by their names.
+pub fn keys_of(mut texts: BTreeMap<String, String>) -> KeyStore {
     let mut take = |name: &str| texts.remove(name);
     let account = take("service-account.pub").zip(take("service-account.key"));
     let mut store = KeyStore {
@@ -190,7 +196,7 @@ pub fn read_tls(dir: &Utf8Path) -> Result<KeyStore, AssetDirError> {
             store.pairs.insert(id.to_owned(), pair);
         }
     }
-    Ok(store)
+    store
 }
 
 /// Reads the CAs and passwords of registries.

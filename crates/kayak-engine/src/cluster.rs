@@ -1,5 +1,6 @@
 //! A cluster with its assets, driver and API client.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -21,8 +22,8 @@ use kayak_core::pods::{PodRow, State};
 use crate::agents::{Agents, Reported};
 use crate::api::{self, ApiError};
 use crate::driver::{ClusterNetwork, ClusterSpec, Driver, Mount, NodeId, NodeNetwork, NodeSpec, Tunnel};
-use crate::failure;
 use crate::programs::OWN_DIGEST;
+use crate::{failure, members};
 
 /// The timeout of `/readyz`: the agent's load balancer holds the request while no API server is ready.
 const READYZ_TIMEOUT: Duration = FRONTEND_HOLDS.saturating_add(Duration::from_secs(2));
@@ -35,6 +36,9 @@ pub struct ClusterHandle {
     /// The desired state.
     pub assets: Assets,
     pub driver: Arc<dyn Driver>,
+    /// The configured workers that their label has made controllers. They have that role in `assets.cluster`, so that plans
+    /// and checks treat them as such; their files stay those of workers.
+    pub promoted: BTreeSet<String>,
     client: kube::Client,
     agents: Agents,
     objects: OnceLock<Vec<Object>>,
@@ -44,11 +48,31 @@ impl ClusterHandle {
     /// Chooses a controller whose API answers; see [`api::client`].
     pub async fn new(assets: Assets, driver: Arc<dyn Driver>) -> Result<Self, ApiError> {
         let client = api::client(&assets.kubeconfig()).await?;
-        Ok(Self::with_client(assets, driver, client))
+        let mut handle = Self::with_client(assets, driver, client);
+        let cluster = &mut handle.assets.cluster;
+        if cluster.joined.is_none() && cluster.has_workers() {
+            let controllers = members::names(cluster, handle.driver.as_ref()).await;
+            for node in cluster
+                .nodes
+                .iter_mut()
+                .filter(|it| it.role == Role::Worker && controllers.contains(&it.name))
+            {
+                node.role = Role::Controller;
+                handle.promoted.insert(node.name.clone());
+            }
+        }
+        Ok(handle)
     }
 
     pub fn with_client(assets: Assets, driver: Arc<dyn Driver>, client: kube::Client) -> Self {
-        Self { assets, driver, client, agents: Agents::default(), objects: OnceLock::new() }
+        Self {
+            assets,
+            driver,
+            client,
+            promoted: BTreeSet::new(),
+            agents: Agents::default(),
+            objects: OnceLock::new(),
+        }
     }
 
     /// The desired objects in the order of applying. They are parsed once, which takes some milliseconds.
@@ -76,11 +100,15 @@ impl ClusterHandle {
         let cluster = &self.assets.cluster;
         let settings = cluster.settings(node);
         let memory = settings.and_then(|settings| settings.memory.as_ref());
+        // A worker must not read or replace backups before it is promoted, and a promotion does not restart it.
+        let is_configured = node.role == Role::Controller && !self.promoted.contains(&node.name);
         // A lost disk for backups must not keep the cluster from starting.
-        let backups =
-            cluster.config.backup.directory.clone().filter(|path| {
-                node.role == Role::Controller && (!cluster.machines.is_empty() || path.is_dir())
-            });
+        let backups = cluster
+            .config
+            .backup
+            .directory
+            .clone()
+            .filter(|path| is_configured && (!cluster.machines.is_empty() || path.is_dir()));
         let network = match cluster.config.network.mode {
             NetworkMode::Host => NodeNetwork::Host,
             NetworkMode::Bridge => bridged(cluster, node),
@@ -100,7 +128,7 @@ impl ClusterHandle {
                 .chain(backups.map(|host| Mount { host, node: BACKUP_DIR.into(), writable: true }))
                 .collect(),
             storage: cluster.config.storage.path.clone(),
-            publishes: node.role == Role::Controller && !cluster.config.network.publish.is_empty(),
+            publishes: cluster.can_be_controller(node) && !cluster.config.network.publish.is_empty(),
             command: NodeSpec::init(),
         }
     }
@@ -216,7 +244,7 @@ pub fn cluster_spec(cluster: &Cluster) -> ClusterSpec {
         egress: network.egress,
         publish: network.publish.clone(),
         // The driver fills in each machine's part.
-        tunnel: (!cluster.machines.is_empty()).then(|| Tunnel {
+        tunnel: (!cluster.machines.is_empty() && network.mode == NetworkMode::Bridge).then(|| Tunnel {
             port: network.machines_port(),
             address: None,
             peers: Vec::new(),

@@ -46,6 +46,11 @@ impl Dirs {
         self.cluster(name).join("assets")
     }
 
+    /// On a controller that joined: assets with the cluster's keys, which end with `kayak stop` or a reboot.
+    pub fn admin_assets(&self, name: &str) -> Utf8PathBuf {
+        Utf8PathBuf::from(RUN).join(name).join("admin")
+    }
+
     /// The inventory of the machine before the cluster was created.
     pub fn before(&self, name: &str) -> Utf8PathBuf {
         self.cluster(name).join("before.json")

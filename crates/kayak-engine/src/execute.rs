@@ -14,9 +14,10 @@ use kayak_core::names::{KUBE_APISERVER, TEMPORARY_PREFIX, UPDATE_FROM};
 use kayak_core::object::ObjectId;
 use kayak_core::paths::{
     BINARY, BINARY_DIR, ETCD_BOOTSTRAP_FILE, ETCD_ORDER_FILE, ETCD_SNAPSHOT_FILE, GIVEN_VOLUMES_DIR,
-    MANIFEST_DIR,
+    MANIFEST_DIR, REPORTED_CONTROLLERS,
 };
 use kayak_core::plan::{Check, Phase, PhaseId, Step, node_id, temporary_mirrors};
+use kayak_core::ports::API_PORT;
 use kayak_core::registry::REGISTRIES_DIR;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
@@ -29,6 +30,7 @@ use crate::drain::{self, DrainError};
 use crate::driver::{DriverError, ExecIo, ExecOutput, FileContent, NodeFile};
 use crate::event::{Event, Listener};
 use crate::failure;
+use crate::remote::{self, RemoteError};
 
 /// How many nodes are created or started at the same time: each needs the disk and a processor for a moment.
 const PARALLEL: usize = 4;
@@ -56,6 +58,11 @@ pub enum ExecuteError {
     Command { node: String, command: String, stderr: String },
     #[error("etcd's member on `{0}` cannot be removed: no controller remains that could do it")]
     NoController(String),
+    #[error(transparent)]
+    Remote(#[from] RemoteError),
+    /// Its objects would be replaced by outdated ones.
+    #[error("the cluster is managed on the machine of `{0}`")]
+    Managed(String),
     #[error("the plan names `{0}`, which is not among the assets")]
     NotAnAsset(String),
 }
@@ -115,7 +122,10 @@ impl Executor<'_> {
             Step::WriteAssets { .. } => asset_dir::write(self.directory, &cluster.assets)?,
             Step::LoadImages { node, .. } => driver.load_images(&cluster.node_id(node)).await?,
             Step::PrepareNetwork => driver.prepare(&cluster.cluster_spec()).await?,
-            Step::CreateNode(name) => driver.create(&cluster.node_spec(self.node(name)?)).await?,
+            Step::CreateNode(name) => {
+                driver.create(&cluster.node_spec(self.node(name)?)).await?;
+                self.introduce_promoted(name).await?;
+            }
             Step::Bootstrap(node) => self.put(node, ETCD_BOOTSTRAP_FILE, FileContent::private("")).await?,
             Step::Order { node, order } => {
                 self.put(node, ETCD_ORDER_FILE, FileContent::private(order.word())).await?;
@@ -166,6 +176,19 @@ impl Executor<'_> {
         nodes.find(|node| node.name == name).ok_or_else(|| ExecuteError::NotAnAsset(name.into()))
     }
 
+    /// Gives a new node the addresses of promoted controllers, which are not in its files. All others may have lost their data.
+    async fn introduce_promoted(&self, node: &str) -> Result<(), ExecuteError> {
+        let ClusterHandle { assets, driver, promoted, .. } = self.cluster;
+        if promoted.is_empty()
+            || driver.get(&self.cluster.node_id(node), REPORTED_CONTROLLERS.into()).await?.is_some()
+        {
+            return Ok(());
+        }
+        let all: BTreeMap<_, _> =
+            assets.cluster.controllers().map(|it| (&it.name, it.at(API_PORT))).collect();
+        self.put(node, REPORTED_CONTROLLERS, FileContent::private(json!(all).to_string())).await
+    }
+
     async fn update_joined(&self, node: &str, from: &str) -> Result<(), ExecuteError> {
         self.request_update(node, Some(from)).await?;
         let updated =
@@ -206,6 +229,8 @@ impl Executor<'_> {
     }
 
     async fn apply(&self, ids: &[ObjectId], force: bool) -> Result<(), ExecuteError> {
+        // Again, since a former first machine reaches the API only after its node has started.
+        require_manager(self.cluster).await?;
         let objects = self.cluster.objects().map_err(ExecuteError::Assets)?;
         let chosen: Vec<_> = objects.iter().filter(|object| ids.contains(&object.id())).collect();
         for (object, edits) in api::apply(self.cluster.client(), &chosen, force).await? {
@@ -220,6 +245,7 @@ impl Executor<'_> {
         api::delete(client, ids).await?;
         for node in ids.iter().filter(|id| id.kind == "Node") {
             api::delete(client, &drain::pods_of(client, &node.name).await?).await?;
+            remote::forget_controller(client, &node.name).await?;
         }
         Ok(())
     }
@@ -258,6 +284,14 @@ impl Executor<'_> {
         let mirrors: Vec<_> = temporary_mirrors(node).collect();
         Ok(api::delete(self.cluster.client(), &mirrors).await?)
     }
+}
+
+/// Refuses to change a cluster that another machine has taken over.
+pub(crate) async fn require_manager(cluster: &ClusterHandle) -> Result<(), ExecuteError> {
+    if !cluster.assets.cluster.config.join || cluster.assets.cluster.joined.is_some() {
+        return Ok(());
+    }
+    remote::managers(cluster).await?.pop().map_or(Ok(()), |node| Err(ExecuteError::Managed(node)))
 }
 
 /// Removes a node's etcd member. Asks one remaining controller after another, since any may be down; etcd refuses if

@@ -19,6 +19,7 @@ pub mod images;
 pub mod join;
 pub mod keystore;
 mod machine;
+pub mod members;
 mod netlink;
 pub mod observe;
 pub mod pause;

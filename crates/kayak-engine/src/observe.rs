@@ -19,11 +19,11 @@ use time::OffsetDateTime;
 
 use crate::api::{self, ApiError};
 use crate::asset_dir::{self, AssetDirError};
-use crate::check;
 use crate::cluster::ClusterHandle;
 use crate::driver::DriverError;
 use crate::keystore::{is_expired, is_signed_by};
 use crate::rollout::Verdict;
+use crate::{check, members};
 
 /// How many nodes and checks are observed at the same time.
 const PARALLEL: usize = 16;
@@ -53,12 +53,13 @@ pub async fn observe(
         edited: cluster.assets.rendered().edited(&cluster.assets.files).into_keys().collect(),
     };
     let objects = cluster.objects().map_err(ObserveError::Assets)?;
-    let nodes = stream::iter(&cluster.assets.cluster.nodes)
+    let mut nodes = stream::iter(&cluster.assets.cluster.nodes)
         .map(|node| async move { Ok((node.name.clone(), observe_node(cluster, node, issue).await?)) })
         .buffer_unordered(PARALLEL)
         .try_collect()
         .await
         .map_err(ObserveError::Node)?;
+    count_other_members(cluster, &mut nodes).await.map_err(ObserveError::Node)?;
     let (stale_nodes, stale_nodes_down) = stale_nodes(cluster, &nodes).await.map_err(ObserveError::Node)?;
     let guarded = cluster.driver.is_guarded(&cluster.cluster_spec()).await.map_err(ObserveError::Node)?;
     // Without a running node there is no bridge, and its addresses may belong to another network.
@@ -67,6 +68,28 @@ pub async fn observe(
         if running { observe_api(cluster, objects).await? } else { Fact::Unknown("no node runs".into()) };
     let holding = if running { observe_checks(cluster, objects, &api).await } else { BTreeSet::new() };
     Ok(Observed { assets, guarded, nodes, stale_nodes, stale_nodes_down, api, holding })
+}
+
+/// If the configured controllers have lost etcd's data, and promoted ones have them, the former still count as members: they
+/// join again instead of starting a second cluster.
+async fn count_other_members(
+    cluster: &ClusterHandle,
+    nodes: &mut BTreeMap<String, NodeSeen>,
+) -> Result<(), DriverError> {
+    let desired = &cluster.assets.cluster;
+    let is_configured =
+        |name: &String| desired.controllers().any(|it| it.name == *name) && !cluster.promoted.contains(name);
+    let own: Vec<_> =
+        nodes.iter_mut().filter(|(name, _)| is_configured(name)).map(|(_, node)| node).collect();
+    if !desired.promotes_nodes() || own.iter().any(|node| node.member) {
+        return Ok(());
+    }
+    let has_others =
+        !cluster.promoted.is_empty() || !members::joined(desired, cluster.driver.as_ref()).await?.is_empty();
+    for node in own {
+        node.member = has_others;
+    }
+    Ok(())
 }
 
 /// Finds the nodes that are no longer in the configuration. Returns for each whether etcd has joined there, and those that
@@ -79,7 +102,10 @@ async fn stale_nodes(
     for node in cluster.driver.nodes(cluster.assets.cluster.name()).await? {
         if !desired.contains_key(&node) {
             let id = cluster.node_id(&node);
-            let is_controller = Role::of_node_name(&node) == Some(Role::Controller);
+            let is_promoted =
+                members::names(&cluster.assets.cluster, cluster.driver.as_ref()).await.contains(&node)
+                    && Role::of_node_name(&node) == Some(Role::Worker);
+            let is_controller = is_promoted || Role::of_node_name(&node) == Some(Role::Controller);
             let (container, member) = match cluster.driver.state(&id).await {
                 // etcd still counts on the controller of a lost machine, or of one that has lost its disk.
                 Ok(ContainerState::Absent) => (ContainerState::Absent, is_controller),
@@ -89,7 +115,7 @@ async fn stale_nodes(
             if container != ContainerState::Running {
                 down.insert(node.clone());
             }
-            stale.insert(node, member);
+            stale.insert(node, member || is_promoted);
         }
     }
     Ok((stale, down))

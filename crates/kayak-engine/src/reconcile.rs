@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_core::assets::AssetsError;
+use kayak_core::cluster::Cluster;
 use kayak_core::config::ControllerLabel;
 use kayak_core::fields::{Change, changes};
 use kayak_core::object::{Object, ObjectId};
@@ -16,10 +17,11 @@ use kayak_core::plan::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::api;
 use crate::cluster::ClusterHandle;
 use crate::driver::{Cause, DriverError};
 use crate::event::{Event, Listener};
-use crate::execute::{ExecuteError, Executor};
+use crate::execute::{ExecuteError, Executor, require_manager};
 use crate::observe::{ObserveError, observe};
 use crate::remote::{self, RemoteError};
 use crate::settings::{self, SettingError};
@@ -121,9 +123,30 @@ pub async fn reconcile(
             report(Event::Stopped { after: last });
             return Ok(false);
         }
-        executor.phase(phase).await?;
+        if let Err(error) = executor.phase(phase).await {
+            return Err(Box::pin(explained(cluster, error)).await.into());
+        }
     }
     Ok(true)
+}
+
+/// The etcd of a former first machine does not start, since its member was removed. The other controllers know why.
+async fn explained(cluster: &ClusterHandle, error: ExecuteError) -> ExecuteError {
+    let desired = &cluster.assets.cluster;
+    let ask = async {
+        // Only the node's load balancer leads to them.
+        let kubeconfig = cluster.assets.kubeconfig().replace(&desired.api_url(), &Cluster::local_api_url());
+        let client = api::client(&kubeconfig).await?;
+        require_manager(&ClusterHandle::with_client(cluster.assets.clone(), cluster.driver.clone(), client))
+            .await
+    };
+    if !desired.config.join || !desired.machines.is_empty() {
+        return error;
+    }
+    match tokio::time::timeout(Duration::from_secs(5), ask).await {
+        Ok(Err(managed @ ExecuteError::Managed(_))) => managed,
+        _ => error,
+    }
 }
 
 /// Observes a cluster and plans, without any change. The parameters are those of [`Options`].
@@ -143,6 +166,9 @@ pub async fn decide(
     let objects: Vec<_> = cluster.objects()?.iter().map(Object::id).collect();
     if let Some(misnamed) = named.misnamed(&objects, &observed) {
         return Err(misnamed.into());
+    }
+    if observed.api.known().is_ok() {
+        require_manager(cluster).await?;
     }
     check_label(cluster, &observed).await?;
     settings::check(cluster, &observed).await?;
@@ -176,7 +202,7 @@ async fn check_label(cluster: &ClusterHandle, observed: &Observed) -> Result<(),
     if let Some(node) = others.pop() {
         return Err(ReconcileError::LabelInUse { label: label(), node });
     }
-    let mut joined = remote::recorded(cluster.client()).await?;
+    let mut joined = remote::recorded(cluster).await?;
     joined.retain(|_, record| record.may_control);
     if joined.is_empty() {
         return Ok(());

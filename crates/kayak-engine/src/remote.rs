@@ -7,9 +7,11 @@ use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use kayak_core::chain::chain;
 use kayak_core::cluster::Cluster;
 use kayak_core::config::ControllerLabel;
-use kayak_core::join::{Record, records, secret_id};
-use kayak_core::names::{CA_ANNOTATION, CONTROLLERS_CONFIG_MAP, JOINED_CONFIG_MAP};
-use kayak_core::object::{ObjectId, short_digest};
+use kayak_core::join::{self, Record, records, secret_id};
+use kayak_core::names::{
+    CA_ANNOTATION, CONTROLLERS_CONFIG_MAP, INVITATION_CONFIG_MAP, INVITATION_KEY, JOINED_CONFIG_MAP,
+};
+use kayak_core::object::{ObjectId, list, short_digest};
 use kayak_core::plan::{Fact, node_id};
 use kube::api::{Api, ListParams, Patch, PatchParams};
 use kube::runtime::wait::{Condition, await_condition};
@@ -36,6 +38,8 @@ pub enum RemoteError {
     #[error(transparent)]
     Client(#[from] ApiError),
     #[error(transparent)]
+    Driver(#[from] crate::driver::DriverError),
+    #[error(transparent)]
     Drain(#[from] DrainError),
     #[error("etcd needs its member on `{node}`")]
     Needed { node: String, source: Box<ExecuteError> },
@@ -56,16 +60,38 @@ pub struct Removed {
     pub revoked_token: Option<String>,
 }
 
-/// Returns the records of all joined nodes.
-pub async fn recorded(client: &kube::Client) -> Result<BTreeMap<String, Record>, RemoteError> {
-    Ok(records(&data(client, JOINED_CONFIG_MAP).await?))
+/// Returns the records of all joined nodes, except for one whose machine has taken the cluster over.
+pub async fn recorded(cluster: &ClusterHandle) -> Result<BTreeMap<String, Record>, RemoteError> {
+    let mut joined = records(&data(cluster.client(), JOINED_CONFIG_MAP).await?);
+    joined.retain(|name, _| cluster.assets.cluster.nodes.iter().all(|own| own.name != *name));
+    Ok(joined)
+}
+
+/// Returns the controllers of other machines that manage the cluster; see [`join::managers`].
+pub async fn managers(cluster: &ClusterHandle) -> Result<Vec<String>, RemoteError> {
+    let client = cluster.client();
+    let (mut invitation, listed) =
+        tokio::try_join!(data(client, INVITATION_CONFIG_MAP), data(client, CONTROLLERS_CONFIG_MAP))?;
+    let Some(invitation) = invitation.remove(INVITATION_KEY) else { return Ok(Vec::new()) };
+    // Only the names are read: a newer kayak may have written settings that this one does not know.
+    let invitation: Value = serde_json::from_str(&invitation).unwrap_or_default();
+    let names: Vec<_> = list(&invitation["controllers"]).filter_map(|node| node["name"].as_str()).collect();
+    // With `machines`, these include controllers that are being replaced.
+    let own = cluster.driver.nodes(cluster.assets.cluster.name()).await?;
+    Ok(join::managers(&own, &names, &listed))
+}
+
+/// Returns whether the cluster has heard of a node in the last seconds.
+pub async fn is_alive(client: &kube::Client, node: &str) -> Result<bool, RemoteError> {
+    let object = Api::<Node>::all(client.clone()).get_opt(node).await.map_err(failed("read the node"))?;
+    Ok(object.as_ref().is_some_and(lives))
 }
 
 /// Lists the joined nodes that do not trust the cluster's present CA yet, for example because they are off.
-pub async fn not_following(client: &kube::Client, ca: &[u8]) -> Result<Vec<String>, RemoteError> {
-    let nodes = Api::<Node>::all(client.clone()).list_metadata(&ListParams::default()).await;
+pub async fn not_following(cluster: &ClusterHandle, ca: &[u8]) -> Result<Vec<String>, RemoteError> {
+    let nodes = Api::<Node>::all(cluster.client().clone()).list_metadata(&ListParams::default()).await;
     let digest = short_digest(ca);
-    let mut joined = recorded(client).await?;
+    let mut joined = recorded(cluster).await?;
     for node in nodes.map_err(failed("list the nodes"))? {
         if node.metadata.annotations.unwrap_or_default().get(CA_ANNOTATION) == Some(&digest) {
             joined.remove(&node.metadata.name.unwrap_or_default());
@@ -118,7 +144,7 @@ pub async fn remove(
         demote(cluster, node, timeout).await?;
     } else if controlled {
         remove_member(cluster, node, false).await.map_err(|source| needed(node, source))?;
-        forget(client, CONTROLLERS_CONFIG_MAP, node).await?;
+        forget_controller(client, node).await?;
     }
     let revoked_token = delete(cluster, node).await?;
     Ok(Removed { node: node.into(), lived, controlled, revoked_token })
@@ -136,15 +162,23 @@ pub async fn demote(cluster: &ClusterHandle, node: &str, timeout: Duration) -> R
 
 /// Removes a controller that was lost for good, after etcd has continued without it.
 pub async fn remove_lost(cluster: &ClusterHandle, node: &str) -> Result<(), RemoteError> {
-    forget(cluster.client(), CONTROLLERS_CONFIG_MAP, node).await?;
+    forget_controller(cluster.client(), node).await?;
     delete(cluster, node).await.map(drop)
+}
+
+/// Removes a node from the list of controllers, to which its own agent may have added it.
+pub(crate) async fn forget_controller(client: &kube::Client, node: &str) -> Result<(), RemoteError> {
+    if data(client, CONTROLLERS_CONFIG_MAP).await?.contains_key(node) {
+        forget(client, CONTROLLERS_CONFIG_MAP, node).await?;
+    }
+    Ok(())
 }
 
 /// Deletes what the API has of a node. Returns the token with which it had joined, if that was still valid.
 async fn delete(cluster: &ClusterHandle, node: &str) -> Result<Option<String>, RemoteError> {
     // The client may have used the API server of the removed node.
     let client = &api::client(&cluster.assets.kubeconfig()).await?;
-    let record = recorded(client).await?.remove(node);
+    let record = records(&data(client, JOINED_CONFIG_MAP).await?).remove(node);
     // From here on the API rejects the node.
     forget(client, JOINED_CONFIG_MAP, node).await?;
     api::delete(client, &[node_id(node), lease(node)]).await?;

@@ -32,6 +32,8 @@ pub enum SettingError {
     /// No certificate would be valid for the other half of the cluster.
     #[error("`{0}` is not the CA that the cluster was created with")]
     OtherCa(&'static str),
+    #[error("`{0}` is a controller by its label, so it cannot lose `mayControl`")]
+    Promoted(String),
     #[error("failed to read the cluster's present configuration")]
     Node(#[source] DriverError),
     /// Their pods would not start again.
@@ -51,6 +53,9 @@ pub(crate) async fn check(cluster: &ClusterHandle, seen: &Observed) -> Result<()
     let cas =
         [("pki.kubernetesCa", CA_FILE.to_owned()), ("pki.etcdCa", format!("{SECRETS_DIR}/{ETCD}/ca.crt"))];
     for node in cluster.assets.cluster.controllers() {
+        if cluster.promoted.contains(&node.name) && !cluster.assets.cluster.may_control(node) {
+            return Err(SettingError::Promoted(node.name.clone()));
+        }
         let read = async |path: &str| {
             let bytes = cluster.driver.get(&cluster.node_id(&node.name), Utf8Path::new(path)).await;
             bytes.map(|bytes| String::from_utf8(bytes?).ok()).map_err(SettingError::Node)

@@ -92,12 +92,16 @@ impl Configuration {
     pub async fn resolve(&self, cx: &Context) -> Result<Cluster, CommandError> {
         cx.choose(&self.config.name, Some(&self.config))?;
         let facts = cx.driver().facts().await?;
-        Ok(Cluster::resolve(
-            self.config.clone(),
-            &self.source,
-            images(self.config.kubernetes.as_deref())?,
-            &facts,
-        )?)
+        let images = images(self.config.kubernetes.as_deref())?;
+        let cluster = Cluster::resolve(self.config.clone(), &self.source, images, &facts)?;
+        let kept = asset_dir::read_cluster(&cx.dirs.assets(&self.config.name))?;
+        Ok(
+            match kept.filter(|kept| kept.machines.is_empty()).and_then(|kept| kept.nodes.into_iter().next())
+            {
+                Some(first) => cluster.with_first_node(&first.name),
+                None => cluster,
+            },
+        )
     }
 
     /// Renders the assets with the keys of a directory, and issues missing ones. Writes nothing.

@@ -21,6 +21,7 @@ use time::OffsetDateTime;
 
 use crate::bundle::{RELEASED, obtain};
 use crate::error::CommandError;
+use crate::joined::JoinedController;
 use crate::lock::Lock;
 use crate::machines::Chosen;
 use crate::report::{Output, Progress};
@@ -98,10 +99,26 @@ impl Context {
         Ok(asset_dir::write(&directory, &assets)?)
     }
 
+    /// Returns the directory of the assets with the most rights. On a machine that joined, those are an administrator's only
+    /// while its node is a controller.
+    pub fn admin_assets(&self, cluster: &str) -> Result<Utf8PathBuf, CommandError> {
+        self.renew_clients(cluster)?;
+        match JoinedController::find(self, cluster)? {
+            Some(controller) => controller.render_admin_assets(self),
+            None => Ok(self.dirs.assets(cluster)),
+        }
+    }
+
     /// Returns the path of the administrator's kubeconfig.
     pub fn kubeconfig(&self, cluster: &str) -> Result<Utf8PathBuf, CommandError> {
-        self.renew_clients(cluster)?;
-        Ok(self.dirs.assets(cluster).join(KUBECONFIG))
+        Ok(self.admin_assets(cluster)?.join(KUBECONFIG))
+    }
+
+    /// Opens a cluster with [`Self::admin_assets`].
+    pub async fn open_as_admin(&self, name: &str) -> Result<ClusterHandle, CommandError> {
+        self.choose(name, None)?;
+        let assets = self.assets(&self.admin_assets(name)?).await?;
+        Ok(ClusterHandle::new(assets, self.driver()).await?)
     }
 
     /// Opens a cluster with the assets that this machine keeps.

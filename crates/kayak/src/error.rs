@@ -174,6 +174,13 @@ fn advise(error: &(dyn Error + Send + Sync + 'static)) -> (Kind, Vec<String>) {
         ];
         return (Kind::Failed, hints.map(str::to_owned).into());
     }
+    if let Some(ExecuteError::Managed(_)) = error.downcast_ref() {
+        let hints = [
+            "if that machine has replaced this one, run `kayak down --this-machine` here, and join with a token",
+            "if that machine is lost, `kayak admin take-over` removes it; no object was changed",
+        ];
+        return (Kind::Usage, hints.map(str::to_owned).into());
+    }
     if let Some(ExecuteError::Gate(_) | ExecuteError::CannotStart(_)) = error.downcast_ref() {
         return (
             Kind::Failed,
@@ -218,6 +225,9 @@ fn reconcile(error: &ReconcileError) -> (Kind, Vec<String>) {
         ),
         ReconcileError::Setting(SettingError::Refused(_) | SettingError::OtherCa(_)) => {
             (Kind::Usage, "restore the setting, or create a cluster with another `name`")
+        }
+        ReconcileError::Setting(SettingError::Promoted(_)) => {
+            (Kind::Usage, "remove the label of controllers from it first, with `kayak kubectl label node`")
         }
         ReconcileError::Setting(SettingError::Unlisted(_)) => (Kind::Failed, "check the disk of the volumes"),
         ReconcileError::Setting(SettingError::Volumes { .. }) => {

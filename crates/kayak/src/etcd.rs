@@ -7,23 +7,23 @@ use kayak_agent::etcd::{Credentials, Members};
 use kayak_agent::member::Identity;
 use kayak_core::pki::{Authority, etcd_client};
 use kayak_core::ports::ETCD_CLIENT_PORT;
-use kayak_engine::recover::remote_controllers;
 
 use crate::context::Context;
 use crate::error::CommandError;
 
-pub fn credentials(cx: &Context, cluster: &str) -> Credentials {
-    let tls =
-        |id: &str, kind: &str| cx.dirs.assets(cluster).join(format!("tls/{id}.{kind}")).into_std_path_buf();
+pub fn credentials(cx: &Context, cluster: &str) -> Result<Credentials, CommandError> {
+    let assets = cx.admin_assets(cluster)?;
+    let tls = |id: &str, kind: &str| assets.join(format!("tls/{id}.{kind}")).into_std_path_buf();
     let client = etcd_client().id;
     let identity = Identity { cert: tls(&client, "crt"), key: tls(&client, "key") };
-    Credentials { ca: tls(Authority::Etcd.id(), "crt"), identity }
+    Ok(Credentials { ca: tls(Authority::Etcd.id(), "crt"), identity })
 }
 
 /// Returns the addresses at which this process reaches the members on all machines.
 pub async fn addresses(cx: &Context, cluster: &str) -> Result<BTreeMap<String, SocketAddr>, CommandError> {
-    let cluster = cx.open(cluster).await?;
-    let joined = remote_controllers(&cluster).await?.into_iter();
+    let cluster = cx.open_as_admin(cluster).await?;
+    let joined =
+        kayak_engine::members::joined(&cluster.assets.cluster, cluster.driver.as_ref()).await?.into_iter();
     let mut addresses: BTreeMap<_, _> =
         joined.map(|(node, ip)| (node, SocketAddr::new(ip, ETCD_CLIENT_PORT))).collect();
     for node in cluster.assets.cluster.controllers() {
@@ -39,5 +39,5 @@ pub async fn addresses(cx: &Context, cluster: &str) -> Result<BTreeMap<String, S
 }
 
 pub async fn members(cx: &Context, cluster: &str) -> Result<Members, CommandError> {
-    Ok(Members::new(&addresses(cx, cluster).await?, &credentials(cx, cluster)))
+    Ok(Members::new(&addresses(cx, cluster).await?, &credentials(cx, cluster)?))
 }

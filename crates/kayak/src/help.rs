@@ -77,7 +77,7 @@ mod tests {
     use crate::cli::without_json;
 
     const WITH_JSON: &str = "\
-        backup get, backup keygen, backup list, backup show, restore, dashboard, monitoring, admin export, admin import, forward, \
+        backup get, backup keygen, backup list, backup show, restore, dashboard, monitoring, admin export, admin import, admin take-over, forward, \
         etcd adopt, etcd defrag, etcd members, etcd move-leader, etcd status, \
         audit, bundle build, bundle export, bundle import, bundle ls, bundle pull, bundle push, bundle verify, \
         certs renew, certs rotate-ca, config diff, \

@@ -16,6 +16,7 @@ mod error;
 mod etcd;
 mod help;
 mod invoking_user;
+mod joined;
 mod kubectl;
 mod lock;
 mod machines;

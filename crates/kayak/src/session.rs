@@ -17,6 +17,7 @@ use crate::args::RunArgs;
 use crate::configuration::{Configuration, Rendering};
 use crate::context::{Context, block_on, images};
 use crate::error::CommandError;
+use crate::joined::JoinedController;
 use crate::lock::Lock;
 use crate::report::{self, Output, Progress};
 use crate::{kubectl, preflight, status_text};
@@ -182,14 +183,20 @@ pub fn require_own(cx: &Context, name: &str) -> Result<(), CommandError> {
         return Ok(());
     }
     Err(CommandError::usage(format!("cluster `{name}` is another machine's, which this one has joined"))
-        .hint("`kayak resume` starts this machine's node; change the cluster where it was created; nothing was changed"))
+        .hint("`kayak resume` starts this machine's node; change the cluster on its first machine")
+        .hint("if that one is lost, run `kayak admin take-over` on a controller; nothing was changed"))
 }
 
-/// Returns the name of the chosen cluster, which must run and be this machine's own.
+/// Refuses a cluster whose keys this machine does not have.
+pub fn require_keys(cx: &Context, name: &str) -> Result<(), CommandError> {
+    if JoinedController::find(cx, name)?.is_some() { Ok(()) } else { require_own(cx, name) }
+}
+
+/// Returns the name of the chosen cluster, which must run, and whose keys this machine must have.
 pub fn running_cluster(cx: &Context) -> Result<String, CommandError> {
     cx.require_access()?;
     let name = cx.cluster_name()?;
-    require_own(cx, &name)?;
+    require_keys(cx, &name)?;
     cx.require_running(&name)?;
     Ok(name)
 }
@@ -198,7 +205,7 @@ fn joined_summary(name: &str, start: Instant) {
     let seconds = start.elapsed().as_secs_f64();
     report::note(&format!("this machine's node of cluster `{name}` is up and ready ({seconds:.1} s)"));
     report::hint(
-        "`kayak stop`, `resume`, `enable` and `down` are about this node; the rest is done where the cluster is",
+        "`kayak stop`, `resume`, `enable` and `down` are about this node; the configuration is on the first machine",
     );
 }
 

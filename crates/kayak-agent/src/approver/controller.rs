@@ -1,15 +1,14 @@
-//! Certificates and shared secrets for a node that joined and becomes a controller.
+//! Certificates and shared secrets for a worker that becomes a controller.
 //!
-//! The certificates are made of the node's record. Of the request, only the public key is used. The answer with the
+//! The certificates are made of what the cluster has recorded about the node. Of the request, only the public key is used. The answer with the
 //! shared secrets is described in [`crate::shared_secrets`].
 
 use std::io;
 
 use k8s_openapi::api::certificates::v1::CertificateSigningRequestSpec;
 use k8s_openapi::api::core::v1::Node;
-use kayak_core::cluster::{self, Role};
+use kayak_core::cluster;
 use kayak_core::config::ControllerLabel;
-use kayak_core::join::Record;
 use kayak_core::names::{
     AGENT_SIGNER, AGENT_USER_PREFIX, CONTROLLER_AGENTS_GROUP, ETCD_CLIENT_SIGNER, ETCD_MEMBER_SIGNER,
     SHARED_SECRETS_SIGNER,
@@ -97,18 +96,10 @@ impl<'a> ControllerRequest<'a> {
     }
 
     /// Returns the certificate with its CA, both PEM; `None` if the controller manager signs.
-    pub(super) fn sign(&self, record: &Record, signer: &Signer) -> Result<Option<String>, SignError> {
+    pub(super) fn sign(&self, node: &cluster::Node, signer: &Signer) -> Result<Option<String>, SignError> {
         let now = OffsetDateTime::now_utc();
         let spec = match self.purpose {
-            Purpose::EtcdMember => {
-                let node = cluster::Node {
-                    name: self.node.into(),
-                    role: Role::Controller,
-                    address: record.address,
-                    second_address: record.second_address,
-                };
-                pki::etcd_member(self.node, &node)
-            }
+            Purpose::EtcdMember => pki::etcd_member(self.node, node),
             Purpose::EtcdClient => pki::etcd_client(),
             Purpose::SharedSecrets => {
                 let files = shared_secrets::read(shared_secrets::directory());
@@ -124,17 +115,8 @@ impl<'a> ControllerRequest<'a> {
     }
 }
 
-/// Checks that the node may be a controller: by the record of its joining, and by the label, which a kubelet cannot
-/// give to its own node.
-pub(super) fn judge(
-    node: &str,
-    label: &ControllerLabel,
-    record: Option<&Record>,
-    object: Option<&Node>,
-) -> Result<(), String> {
-    if !record.is_some_and(|record| record.may_control) {
-        return Err(format!("`{node}` did not join as a machine that may become a controller"));
-    }
+/// Checks that the node has the label, which a kubelet cannot give to its own node.
+pub(super) fn judge(node: &str, label: &ControllerLabel, object: Option<&Node>) -> Result<(), String> {
     if label.is_among(object.and_then(|object| object.metadata.labels.as_ref())) {
         return Ok(());
     }
@@ -185,15 +167,9 @@ mod tests {
     const NAME: DnType = DnType::CommonName;
     const GROUP: DnType = DnType::OrganizationName;
 
-    fn record(may_control: bool) -> Record {
-        Record {
-            address: [192, 0, 2, 7].into(),
-            second_address: None,
-            may_control,
-            since: 7,
-            request: "asked".into(),
-            token: None,
-        }
+    fn attic() -> cluster::Node {
+        let (role, address) = (cluster::Role::Worker, [192, 0, 2, 7].into());
+        cluster::Node { name: "attic".into(), role, address, second_address: None }
     }
 
     fn read(request: &CertificateSigningRequestSpec) -> Result<ControllerRequest<'_>, String> {
@@ -238,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_labelled_node_that_may_be_a_controller_is_approved() {
+    fn only_a_labelled_node_is_approved() {
         let labelled = |name: &str, value: &str| Node {
             metadata: ObjectMeta {
                 labels: Some([(name.to_owned(), value.to_owned())].into()),
@@ -247,13 +223,10 @@ mod tests {
             ..Node::default()
         };
         let (yes, no) = (labelled("master", "true"), labelled("master", "false"));
-        let (may, may_not, label) = (record(true), record(false), "master=true".parse().unwrap());
-        let judge = |node, record, object| judge(node, &label, record, object);
-        assert_eq!(judge("attic", Some(&may), Some(&yes)), Ok(()));
-        assert!(judge("attic", Some(&may_not), Some(&yes)).unwrap_err().contains("did not join"));
-        assert!(judge("attic", None, Some(&yes)).is_err());
-        assert!(judge("attic", Some(&may), Some(&no)).unwrap_err().contains("not labelled"));
-        assert!(judge("attic", Some(&may), None).is_err());
+        let label = "master=true".parse().unwrap();
+        assert_eq!(judge("attic", &label, Some(&yes)), Ok(()));
+        assert!(judge("attic", &label, Some(&no)).unwrap_err().contains("not labelled"));
+        assert!(judge("attic", &label, None).is_err());
     }
 
     #[test]
@@ -264,7 +237,7 @@ mod tests {
         let signer = Signer { certificate_file: file("ca.crt"), key_file: file("ca.key") };
         std::fs::write(&signer.certificate_file, authority.pem()).unwrap();
         std::fs::write(&signer.key_file, authority.key().serialize_pem()).unwrap();
-        let sign = |request| read(&request).unwrap().sign(&record(true), &signer).unwrap();
+        let sign = |request| read(&request).unwrap().sign(&attic(), &signer).unwrap();
         let chain = sign(request(ETCD_MEMBER_SIGNER, BOTH, &[(NAME, "attic")])).unwrap();
         assert!(chain.ends_with(&authority.pem()));
         let (_, pem) = parse_x509_pem(chain.as_bytes()).unwrap();

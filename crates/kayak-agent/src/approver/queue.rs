@@ -141,7 +141,10 @@ impl<'a> Queue<'a> {
         let mut to_sign = None;
         let decision = if let Some(purpose) = Purpose::of(&request.spec, self.signer.is_some()) {
             match ControllerRequest::read(purpose, &request.spec) {
-                Ok(read) => self.judge(to_sign.insert(read), joined).await?,
+                Ok(read) => match configured.candidate(read.node, joined) {
+                    Some(node) => self.judge(&to_sign.insert((read, node)).1.name).await?,
+                    None => Decision::Deny(format!("`{}` may not become a controller", read.node)),
+                },
                 Err(reason) => Decision::Deny(reason),
             }
         } else if request.spec.signer_name == CLIENT_SIGNER {
@@ -162,8 +165,8 @@ impl<'a> Queue<'a> {
         };
         tracing::info!(request = name, kind, "{message}");
         self.write_condition(name, kind, reason, &message).await?;
-        if let (Some(request), Some(signer)) = (to_sign, self.signer) {
-            match self.sign(name, &request, joined, signer).await {
+        if let (Some((request, node)), Some(signer)) = (to_sign, self.signer) {
+            match self.sign(name, &request, &node, signer).await {
                 Ok(()) => self.status_store.resolved(SIGNING),
                 // The node makes a new request when it gets no certificate.
                 Err(error) => {
@@ -175,14 +178,9 @@ impl<'a> Queue<'a> {
         Ok(true)
     }
 
-    async fn judge(
-        &self,
-        request: &ControllerRequest<'_>,
-        joined: &BTreeMap<String, Record>,
-    ) -> Result<Decision, kube::Error> {
-        let node = request.node;
+    async fn judge(&self, node: &str) -> Result<Decision, kube::Error> {
         let object = Api::<Node>::all(self.client.clone()).get_opt(&path_segment(node)).await?;
-        Ok(match controller::judge(node, self.label, joined.get(node), object.as_ref()) {
+        Ok(match controller::judge(node, self.label, object.as_ref()) {
             Ok(()) => Decision::Approve,
             Err(reason) => Decision::Deny(reason),
         })
@@ -209,11 +207,10 @@ impl<'a> Queue<'a> {
         &self,
         name: &str,
         request: &ControllerRequest<'_>,
-        joined: &BTreeMap<String, Record>,
+        node: &kayak_core::cluster::Node,
         signer: &Signer,
     ) -> Result<(), SignError> {
-        let Some(record) = joined.get(request.node) else { return Ok(()) };
-        let certificate = request.sign(record, signer).map_err(SignError::Sign)?;
+        let certificate = request.sign(node, signer).map_err(SignError::Sign)?;
         let Some(certificate) = certificate else { return Ok(()) };
         let certificate = ByteString(certificate.into_bytes());
         let patch = Patch::Merge(json!({ "status": { "certificate": certificate } }));

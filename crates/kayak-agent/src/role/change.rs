@@ -9,9 +9,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fs_err as fs;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
-use kayak_core::join::control::INPUTS;
-use kayak_core::names::{CHANGING_ETCD, CONTROLLERS_CONFIG_MAP, ETCD, KUBE_APISERVER, LEADER_ELECTED};
+use kayak_core::join::records;
+use kayak_core::names::{
+    CHANGING_ETCD, CONTROLLERS_CONFIG_MAP, ETCD, INPUTS, JOINED_CONFIG_MAP, KUBE_APISERVER, LEADER_ELECTED,
+};
 use kayak_core::node::{Candidate, NodeConfig, Status};
+use kayak_core::paths::ETCD_JOINED_FILE;
 use kayak_core::ports::{API_PORT, ETCD_CLIENT_PORT};
 use kayak_cri::CONTAINER_NAME;
 use kayak_cri::v1::Container;
@@ -55,6 +58,8 @@ pub(crate) enum RoleChangeError {
     File(#[from] io::Error),
     #[error(transparent)]
     Member(RemoveError),
+    #[error(transparent)]
+    Image(#[from] runtime::RuntimeError),
     #[error("its {0} still runs")]
     StillRuns(&'static str),
     #[error("the etcd member of `{0}` gets new settings first")]
@@ -94,6 +99,9 @@ impl<'a> RoleChange<'a> {
         // The other etcd members must know the new one by name before they accept it.
         let endpoint = SocketAddr::new(config.address, API_PORT).to_string();
         self.publish_endpoint(&config, Some(&endpoint)).await?;
+        if config.joined {
+            self.record_addresses(&config).await?;
+        }
         let acting = Path::new(&self.candidate.acting_file);
         match files::read_if_exists(acting)? {
             // The label came back during the demotion.
@@ -109,6 +117,8 @@ impl<'a> RoleChange<'a> {
         let manifest = fs::read_to_string(&self.candidate.member_file)?.replace(INPUTS, &digest);
         let present = files::read_if_exists(&manifest_path())?;
         if present.as_deref() != Some(manifest.as_bytes()) {
+            // The kubelet would pull after it has stopped the member, and other controllers need an API to serve images.
+            runtime::ensure_images(&manifest).await?;
             if present.is_some() {
                 self.begin_change(&config).await?;
             }
@@ -183,6 +193,7 @@ impl<'a> RoleChange<'a> {
         let has_ended = |status: &Status| status.etcd.as_ref().is_none_or(|member| member.id.is_empty());
         self.wait(ETCD_TIMEOUT, ETCD, has_ended).await?;
         MemberFiles::of_node().clear()?;
+        files::remove(Path::new(ETCD_JOINED_FILE))?;
         self.publish_endpoint(&config, None).await?;
         files::remove(acting)?;
         tracing::info!("demoted the node to a worker");
@@ -216,6 +227,18 @@ impl<'a> RoleChange<'a> {
         let patch = Patch::Merge(json!({ "data": BTreeMap::from([(self.node, endpoint)]) }));
         let patched = maps.patch(CONTROLLERS_CONFIG_MAP, &PatchParams::default(), &patch).await;
         patched.map(drop).map_err(failed(CHANGE))
+    }
+
+    /// Updates the record of a controller whose machine has other addresses: its kubelet's certificate is approved by it.
+    async fn record_addresses(&self, config: &NodeConfig) -> Result<(), RoleChangeError> {
+        let failed = failed("record its addresses");
+        let (maps, _) = Self::controllers(config).await?;
+        let data = maps.get(JOINED_CONFIG_MAP).await.map_err(&failed)?.data.unwrap_or_default();
+        let moved = records(&data).remove(self.node).filter(|it| !it.addresses().eq(config.addresses()));
+        let Some(mut record) = moved else { return Ok(()) };
+        (record.address, record.second_address) = (config.address, config.second_address);
+        let patch = Patch::Merge(json!({ "data": { self.node: json!(record).to_string() } }));
+        maps.patch(JOINED_CONFIG_MAP, &PatchParams::default(), &patch).await.map(drop).map_err(failed)
     }
 
     /// Deletes the node's controller manager and scheduler: without the label, a DaemonSet's pod ends, but not a

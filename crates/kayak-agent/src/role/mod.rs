@@ -1,5 +1,4 @@
-//! Promotes the node of a joined machine to a controller when it gets the label, and demotes it when it loses the
-//! label.
+//! Promotes a worker that may control to a controller when it gets the label, and demotes it when it loses the label.
 //!
 //! Every step can be interrupted, and is then repeated.
 

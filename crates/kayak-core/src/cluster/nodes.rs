@@ -19,9 +19,9 @@ pub struct Node {
 }
 
 impl Node {
-    /// Returns the node on a bridge that a name such as `worker-3` stands for.
-    pub fn named(name: &str, ranges: Ranges) -> Option<Self> {
-        Role::numbered(name).map(|(role, index)| on_bridge(ranges, role, index))
+    /// Returns a controller of another machine, of which only one address is known.
+    pub(crate) fn controller_at(name: &str, address: IpAddr) -> Self {
+        Self { name: name.into(), role: Role::Controller, address, second_address: None }
     }
 
     /// All addresses, the primary family's first.
@@ -31,6 +31,22 @@ impl Node {
 
     pub fn at(&self, port: u16) -> SocketAddr {
         SocketAddr::new(self.address, port)
+    }
+}
+
+/// A controller's new address, as the user has named it. The API reports the former one until that controller has corrected it,
+/// and a node that believed this would lose the API again.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Moved {
+    pub node: String,
+    pub from: IpAddr,
+    pub to: IpAddr,
+}
+
+impl Moved {
+    /// Corrects an address that the API reports for a node.
+    pub fn correct(all: &[Self], node: &str, reported: IpAddr) -> IpAddr {
+        all.iter().find(|it| it.node == node && it.from == reported).map_or(reported, |it| it.to)
     }
 }
 

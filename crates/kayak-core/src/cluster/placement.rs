@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use super::nodes::{Node, on_bridge};
-use crate::config::{Config, MAX_CONTROLLERS, MachineSettings, Role, host};
+use crate::config::{Config, MAX_CONTROLLERS, MachineSettings, Network, NetworkMode, Role, host};
 
 /// A machine with its nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,7 +15,7 @@ pub struct Placement {
     pub name: String,
     /// See [`Connect`](crate::config::Connect).
     pub connect: String,
-    /// The machine's end of the tunnel. A single machine may have none.
+    /// The machine's end of the tunnel, or its node's address with `network.mode: host`. A single machine may have none.
     pub address: Option<IpAddr>,
     /// Selects the machine's address in the nodes' range.
     pub number: u32,
@@ -35,6 +35,19 @@ impl Placement {
         }
     }
 
+    /// Returns the machine's nodes with their addresses. With `network.mode: host`, a machine without an address has none.
+    pub fn resolved_nodes(&self, network: &Network) -> impl Iterator<Item = Node> {
+        self.nodes.iter().filter_map(|name| {
+            let (role, index) = Role::numbered(name)?;
+            Some(match network.mode {
+                NetworkMode::Bridge => on_bridge(network.nodes, role, index),
+                NetworkMode::Host => {
+                    Node { name: name.clone(), role, address: self.address?, second_address: None }
+                }
+            })
+        })
+    }
+
     pub fn has_controller(&self) -> bool {
         self.nodes.iter().any(|node| Role::of_node_name(node) == Some(Role::Controller))
     }
@@ -47,6 +60,10 @@ pub enum PlacementError {
     Controllers,
     #[error("{owner} needs {address}, which is taken or outside of `network.nodes`")]
     Taken { owner: String, address: IpAddr },
+    #[error(
+        "{address} of machine `{machine}` is for pods, Services or `api.vip`, or of another family than `network.pods`"
+    )]
+    Unusable { machine: String, address: IpAddr },
     #[error("the address of machine `{0}` is unknown: set its `address`")]
     NoAddress(String),
     #[error("the machines `{0}` and `{1}` have addresses of different families: set their `address`")]
@@ -100,20 +117,36 @@ pub fn with_stale(mut placed: Vec<Placement>, recorded: &[Placement]) -> Vec<Pla
 
 /// Returns the nodes of all machines, controllers first.
 pub(super) fn nodes(config: &Config, machines: &[Placement]) -> Result<Vec<Node>, PlacementError> {
-    let names = machines.iter().flat_map(|machine| &machine.nodes);
-    let mut numbered: Vec<_> = names.filter_map(|name| Role::numbered(name)).collect();
-    numbered.sort_by_key(|&(role, index)| (role == Role::Worker, index));
-    if numbered.iter().any(|&(role, index)| role == Role::Controller && index >= MAX_CONTROLLERS) {
+    let mut nodes: Vec<_> = machines.iter().flat_map(|it| it.resolved_nodes(&config.network)).collect();
+    let index = |node: &Node| Role::numbered(&node.name).map_or(0, |(_, index)| index);
+    nodes.sort_by_key(|node| (node.role == Role::Worker, index(node)));
+    if nodes.iter().any(|node| node.role == Role::Controller && index(node) >= MAX_CONTROLLERS) {
         return Err(PlacementError::Controllers);
     }
-    let nodes: Vec<_> =
-        numbered.into_iter().map(|(role, index)| on_bridge(config.network.nodes, role, index)).collect();
-    if let Some(unknown) = config.nodes.iter().find(|it| nodes.iter().all(|node| node.name != it.name)) {
+    match config.network.mode {
+        NetworkMode::Bridge => check_addresses(config, machines, &nodes)?,
+        NetworkMode::Host => machines.iter().try_for_each(|machine| check_own_address(config, machine))?,
+    }
+    if let Some(unknown) =
+        config.nodes.iter().find(|it| !it.is_of_joined() && nodes.iter().all(|node| node.name != it.name))
+    {
         return Err(PlacementError::NoNode(unknown.name.clone()));
     }
-    check_addresses(config, machines, &nodes)?;
     check_tunnel(machines)?;
     Ok(nodes)
+}
+
+/// Checks that a machine's address can be that of its node.
+fn check_own_address(config: &Config, machine: &Placement) -> Result<(), PlacementError> {
+    let network = &config.network;
+    let address = machine.address.ok_or_else(|| PlacementError::NoAddress(machine.name.clone()))?;
+    let is_taken = [network.pods, network.services].iter().any(|ranges| ranges.contains(address))
+        || config.api.vip == Some(address)
+        || network.load_balancer.pool().contains(&address);
+    if is_taken || address.is_ipv4() != network.pods.first.addr().is_ipv4() {
+        return Err(PlacementError::Unusable { machine: machine.name.clone(), address });
+    }
+    Ok(())
 }
 
 fn check_addresses(config: &Config, machines: &[Placement], nodes: &[Node]) -> Result<(), PlacementError> {
@@ -184,6 +217,18 @@ mod tests {
         assert_eq!(lines(&recorded[2..]), ["m2 1 controller-1 worker-0 worker-1", "m1 0 controller-0"]);
         assert_eq!(place(&changed, &recorded), second, "a second run");
         assert_eq!(with_stale(second, &recorded), recorded);
+    }
+
+    #[test]
+    fn nodes_on_the_machines_own_network_have_their_addresses() {
+        let resolve = |machines: &[(u8, u32, u32)], more: &str| {
+            let config = config(machines, &format!("network: {{ mode: host, interface: eth0 }}\n{more}"));
+            let nodes = nodes(&config, &place(&config.machines, &[])).map_err(|it| it.to_string())?;
+            Ok::<Vec<_>, String>(nodes.iter().map(|it| format!("{} {}", it.name, it.address)).collect())
+        };
+        let nodes = resolve(&[(1, 0, 1), (2, 1, 0)], "join: true").unwrap();
+        assert_eq!(nodes, ["controller-0 192.0.2.2", "worker-0 192.0.2.1"]);
+        assert!(resolve(&[(1, 1, 0)], "api: { vip: 192.0.2.1 }").unwrap_err().contains("of machine `m1`"));
     }
 
     #[test]

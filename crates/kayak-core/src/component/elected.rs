@@ -57,8 +57,8 @@ pub(super) fn component(
     })
 }
 
-/// One instance per controller. If other machines may join, the controllers' agents scale the Deployment.
+/// One instance per controller. If nodes may be promoted, the controllers' agents scale the Deployment.
 fn replicas(cluster: &Cluster) -> Option<u32> {
     let controllers = u32::try_from(cluster.controllers().count()).unwrap_or(u32::MAX);
-    (!cluster.config.join).then_some(controllers)
+    (!cluster.promotes_nodes()).then_some(controllers)
 }

@@ -9,7 +9,7 @@ use strum::{EnumString, IntoStaticStr};
 use super::flags::{STRONG_CIPHERS, flags};
 use super::spec::{Component, Entry, HostDir, HostFile, Probe, Probes, Workload};
 use crate::cluster::{Cluster, Node};
-use crate::names::ETCD;
+use crate::names::{ETCD, INPUTS};
 use crate::object::Object;
 use crate::paths::{ETCD_DATA_DIR, ETCD_MEMBERS_DIR, secret_dir};
 use crate::pki::{Authority, KeyStore, MissingKey, etcd_member_id};
@@ -61,8 +61,11 @@ pub fn is_mirror_of(pod: &Value, manifest: &[u8]) -> bool {
         "/spec/containers/0/command",
         "/spec/containers/0/args",
     ];
-    let is_same =
-        |manifest: &Object| COMPARED.iter().all(|part| manifest.value().pointer(part) == pod.pointer(part));
+    // The agent of a promoted node fills in the placeholder.
+    let fits = |desired: Option<&Value>, found| desired == found || desired.is_some_and(|it| it == INPUTS);
+    let is_same = |manifest: &Object| {
+        COMPARED.iter().all(|part| fits(manifest.value().pointer(part), pod.pointer(part)))
+    };
     Object::parse_all(&String::from_utf8_lossy(manifest)).is_ok_and(|objects| objects.iter().any(is_same))
 }
 

@@ -24,6 +24,7 @@ const ADDRESSES: &str = "pods and Services have addresses of this range";
 const VOLUMES: &str = "kayak cannot check that the volumes on `machines` were moved";
 const JOINED: &str =
     "machines that joined would not find this one; only a cluster with `join: false` can move";
+const LABEL: &str = "a worker with `mayControl` could give itself the new label before the API guards it";
 const RUNNING: &str = "several nodes can only move together; run `kayak stop` first, which keeps all data";
 
 /// Every setting. A group stands for all settings in it; [`settings`](super::settings) lists groups of one type once.
@@ -91,6 +92,7 @@ pub const EFFECTS: &[(&str, Effect)] = &[
     ("nodes[].mounts[]", Effect::Restart),
     ("nodes[].devices", Effect::Restart),
     ("nodes[].memory", Effect::Restart),
+    ("nodes[].mayControl", Effect::Rollout),
 ];
 
 /// A changed setting that a running cluster cannot take over.
@@ -114,6 +116,11 @@ impl Config {
                 // The files of a CA may move: `up` compares the CAs. `driver` may become `machines`: `up` compares the machines.
                 Effect::Refused(reason) if !setting.starts_with("pki.") && setting != "driver" => reason,
                 Effect::Restart if setting == "storage.path" && !running.machines.is_empty() => VOLUMES,
+                Effect::Rollout
+                    if setting == "controllerLabel" && self.nodes.iter().any(|it| it.may_control) =>
+                {
+                    LABEL
+                }
                 Effect::Move if running.join => JOINED,
                 Effect::Move if !is_alone && !is_stopped => RUNNING,
                 Effect::Rollout
@@ -186,6 +193,8 @@ mod tests {
         assert_eq!(refused("", "network: { mode: host, interface: eth0 }"), None);
         assert_eq!(refused("", "network: { nodes: 10.9.0.0/24 }"), None);
         assert_eq!(refused("workers: 1", "network: { nodes: 10.9.0.0/24 }"), Some("network.nodes"));
+        let candidate = "workers: 1\nnodes: [{ name: worker-0, mayControl: true }]";
+        assert_eq!(refused("", &format!("{candidate}\ncontrollerLabel: a")), Some("controllerLabel"));
         let joined = "join: true\nnetwork: { mode: host, interface: eth0 }";
         assert_eq!(refused(joined, ""), Some("network.mode"));
     }

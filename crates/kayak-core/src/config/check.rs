@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
-use super::label::label;
+use super::label::{is_dns_label, is_interface, label};
 use super::numbering::{MAX_CONTROLLERS, Role, most_workers};
 use super::owned::{self, Owned};
 use super::path::Path;
@@ -46,7 +46,7 @@ fn counts(config: &Config, problems: &mut Vec<Problem>) {
         problems.push(Problem::between(["controllers", "machines"].map(Path::to), message, hint));
     }
     if config.network.mode == NetworkMode::Host {
-        if (config.controllers, config.workers) != (1, 0) {
+        if (config.controllers, config.workers) != (1, 0) && config.machines.is_empty() {
             let message = "with `network.mode: host`, a machine has only one node";
             let hint = "remove `controllers` and `workers`, or use `network.mode: bridge`";
             problems.push(Problem::between(["workers", "controllers"].map(Path::to), message, hint));
@@ -69,13 +69,8 @@ fn counts(config: &Config, problems: &mut Vec<Problem>) {
 }
 
 fn interface(network: &Network, problems: &mut Vec<Problem>) {
-    // The kernel accepts more characters, which would need quotes in packet filter rules.
-    let is_name = |name: &str| {
-        let inner = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-        (1..=15).contains(&name.len()) && name.chars().all(inner) && !["lo", ".", ".."].contains(&name)
-    };
     let path = |field: &str| Path::to("network").field(field);
-    for (index, name) in network.publish.iter().enumerate().filter(|(_, name)| !is_name(name)) {
+    for (index, name) in network.publish.iter().enumerate().filter(|(_, name)| !is_interface(name)) {
         let message = format!("`{name}` is not a usable interface");
         problems.push(Problem::new(
             path("publish").item(index),
@@ -94,7 +89,7 @@ fn interface(network: &Network, problems: &mut Vec<Problem>) {
             "`network.interface` needs `network.mode: host`",
             "remove it, or set the mode",
         )),
-        (NetworkMode::Host, Some(name)) if !is_name(name) => {
+        (NetworkMode::Host, Some(name)) if !is_interface(name) => {
             let message = format!("`network.interface: {name}` is not a usable interface");
             Some(Problem::new(path("interface"), message, "such as `tun0`; `ip address` lists them"))
         }
@@ -229,7 +224,13 @@ fn nodes(config: &Config, problems: &mut Vec<Problem>) {
         };
         // The numbers of nodes on several machines may have gaps.
         let may_exist = !config.machines.is_empty() && Role::of_node_name(&node.name).is_some();
-        if !known.contains(&node.name) && !may_exist {
+        let may_join = config.join && node.is_of_joined() && is_dns_label(&node.name);
+        if may_join && !(node.mounts.is_empty() && node.devices.is_empty() && node.memory.is_none()) {
+            let message =
+                format!("`{}` would be a node that joins, which has only labels and taints here", node.name);
+            refuse("name", message, "pass its other settings to `kayak join --config`".into());
+        }
+        if !known.contains(&node.name) && !may_exist && !may_join {
             let [first, last] = [known.first(), known.last()].map(|name| name.map_or("", String::as_str));
             refuse(
                 "name",
@@ -244,6 +245,9 @@ fn nodes(config: &Config, problems: &mut Vec<Problem>) {
         if let Some(memory) = node.memory.as_ref().filter(|memory| memory.units() < 512 << 20) {
             let hint = "use at least 512Mi; 2Gi leaves room for pods";
             refuse("memory", format!("{memory} of memory is not enough for a node"), hint.into());
+        }
+        if node.may_control && Role::of_node_name(&node.name) != Some(Role::Worker) {
+            refuse("mayControl", format!("`{}` is not a worker", node.name), "remove the setting".into());
         }
         labels(node, &config.controller_label.name, &path.field("labels"), problems);
         taints(node, &path.field("taints"), problems);

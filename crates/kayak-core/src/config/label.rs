@@ -101,6 +101,12 @@ pub fn is_dns_label(text: &str) -> bool {
         && !text.ends_with('-')
 }
 
+/// The kernel accepts more characters, which would need quotes in packet filter rules.
+pub(super) fn is_interface(name: &str) -> bool {
+    let inner = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    (1..=15).contains(&name.len()) && name.chars().all(inner) && !["lo", ".", ".."].contains(&name)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,17 +1,16 @@
-//! The machines of a cluster, and how kayak reaches them.
+//! The machines of a cluster.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
-use std::str::FromStr;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::document::Document;
-use super::label::is_dns_label;
+use super::label::{is_dns_label, is_interface};
 use super::path::Path;
 use super::problem::Problem;
-use super::{Config, NetworkMode, Role, is_default};
+use super::{Config, Connect, NetworkMode, Role, is_default};
 
 /// What runs the nodes of a cluster without `machines`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -41,6 +40,9 @@ pub struct MachineSettings {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(example = "192.0.2.10")]
     pub address: Option<IpAddr>,
+    /// With `network.mode: host`: the interface that has `address`. Default: `network.interface`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub interface: Option<String>,
     /// Number of control-plane nodes on this machine.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(example = 1)]
@@ -70,92 +72,19 @@ impl MachineSettings {
     }
 }
 
+impl Config {
+    /// Returns the interface for `network.mode: host` on one of the `machines`, or on the only machine.
+    pub fn interface(&self, machine: Option<&str>) -> Option<String> {
+        let own = self.machines.iter().find(|it| Some(it.name.as_str()) == machine);
+        own.and_then(|machine| machine.interface.clone()).or_else(|| self.network.interface.clone())
+    }
+}
+
 /// Parses an item of `ports`. Returns the address and the protocol.
 pub fn published_port(text: &str) -> Option<(SocketAddr, &str)> {
     let (address, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let address = address.parse().ok().filter(|address: &SocketAddr| address.port() != 0)?;
     ["tcp", "udp"].contains(&protocol).then_some((address, protocol))
-}
-
-/// The value of `connect`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Connect {
-    /// `ssh`, `docker` or `podman`.
-    pub program: &'static str,
-    /// The program's arguments that select the machine.
-    pub arguments: Vec<String>,
-    /// A name or an address, if the value has one.
-    pub host: Option<String>,
-}
-
-impl Connect {
-    /// Whether the machine is a container engine.
-    pub fn is_engine(&self) -> bool {
-        self.program != "ssh"
-    }
-}
-
-impl FromStr for Connect {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let connect = |program, arguments, host: Option<&str>| {
-            Ok(Self { program, arguments, host: host.map(str::to_owned) })
-        };
-        if let Some((scheme, rest)) = text.split_once("://") {
-            if scheme == "docker+unix" && rest.starts_with('/') {
-                return connect("docker", vec![format!("--host=unix://{rest}")], None);
-            }
-            let (user, host, port) =
-                authority(rest).ok_or("it needs the form `[USER@]HOST[:PORT]` after `://`")?;
-            return match scheme {
-                "ssh" => {
-                    // Not the URL itself: OpenSSH before 9.6 does not understand IPv6 addresses in it.
-                    let options = user.map(|user| format!("-l{user}")).into_iter();
-                    let options = options.chain(port.map(|port| format!("-p{port}")));
-                    connect("ssh", options.chain([host.to_owned()]).collect(), Some(host))
-                }
-                "docker+ssh" => connect("docker", vec![format!("--host=ssh://{rest}")], Some(host)),
-                "docker" if user.is_none() => {
-                    let port = if port.is_some() { "" } else { ":2376" };
-                    let arguments = vec![format!("--host=tcp://{rest}{port}"), "--tlsverify".into()];
-                    connect("docker", arguments, Some(host))
-                }
-                "docker" => Err("Docker knows its clients by certificates, not by users"),
-                _ => Err("kayak does not know this scheme"),
-            };
-        }
-        match text.split_once(':') {
-            None if text == "docker" => connect("docker", Vec::new(), None),
-            None if text == "podman" => connect("podman", Vec::new(), None),
-            Some(("docker", name)) if is_word(name) => {
-                connect("docker", vec![format!("--context={name}")], None)
-            }
-            Some(("podman", name)) if is_word(name) => {
-                connect("podman", vec![format!("--connection={name}")], None)
-            }
-            None | Some(_) => Err("it has no scheme"),
-        }
-    }
-}
-
-/// Whether a text can neither be taken for an option nor mean something to a shell: `ssh` puts it into `ProxyCommand`.
-fn is_word(text: &str) -> bool {
-    let fits = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-    !text.is_empty() && !text.starts_with('-') && text.chars().all(fits)
-}
-
-/// Splits `[USER@]HOST[:PORT]`.
-fn authority(text: &str) -> Option<(Option<&str>, &str, Option<u16>)> {
-    let (user, rest) = text.split_once('@').map_or((None, text), |(user, rest)| (Some(user), rest));
-    let (host, port) = match rest.strip_prefix('[') {
-        Some(rest) => rest.split_once(']').filter(|(host, _)| host.parse::<IpAddr>().is_ok())?,
-        None => {
-            Some(rest.split_at(rest.find(':').unwrap_or(rest.len()))).filter(|(host, _)| is_word(host))?
-        }
-    };
-    let port = if port.is_empty() { None } else { Some(port.strip_prefix(':')?.parse().ok()?) };
-    user.is_none_or(is_word).then_some((user, host, port))
 }
 
 /// Turns `driver` into a machine, and adds up the nodes of all machines. Returns the settings that this replaces.
@@ -172,6 +101,7 @@ pub(super) fn expand(config: &mut Config, document: &Document<'_>) -> Vec<Proble
             name,
             connect,
             address: None,
+            interface: None,
             controllers,
             workers,
             ports: Vec::new(),
@@ -199,18 +129,20 @@ pub(super) fn problems(config: &Config, problems: &mut Vec<Problem>) {
     if config.machines.is_empty() {
         return;
     }
-    if config.network.mode == NetworkMode::Host {
-        let hint = "remove it: the nodes of all machines share `network.nodes`";
+    if config.network.mode == NetworkMode::Host && config.network.pods.second.is_some() {
+        let message =
+            "with `network.mode: host`, `machines` have one address each, so dual stack is not possible";
         problems.push(Problem::new(
-            Path::to("network.mode"),
-            "`machines` and `driver` need `network.mode: bridge`",
-            hint,
+            Path::to("network.pods"),
+            message,
+            "use one range, or `network.mode: bridge`",
         ));
     }
     let mut seen = BTreeSet::new();
     for (index, machine) in config.machines.iter().enumerate() {
         let path = Path::to("machines").item(index);
         machine_problems(config, machine, &path, problems);
+        problems.extend(host_problem(config, machine, &path));
         let address = machine.known_address().map(|address| ("address", address.to_string()));
         let values = [("name", machine.name.clone()), ("connect", machine.connect.clone())];
         let repeated: Vec<_> =
@@ -223,6 +155,26 @@ pub(super) fn problems(config: &Config, problems: &mut Vec<Problem>) {
                 "list each machine once, with all its nodes",
             )
         }));
+    }
+}
+
+/// With `network.mode: host`, a machine's only node has the machine's address.
+fn host_problem(config: &Config, machine: &MachineSettings, path: &Path) -> Option<Problem> {
+    let (name, mode) = (&machine.name, Path::to("network.mode"));
+    let problem =
+        |field, message, hint| Some(Problem::between([path.field(field), mode.clone()], message, hint));
+    if config.network.mode != NetworkMode::Host {
+        machine.interface.as_ref()?;
+        problem("interface", "`interface` needs `network.mode: host`".into(), "remove it, or set the mode")
+    } else if machine.connect.parse().is_ok_and(|it: Connect| it.is_engine()) {
+        let message = format!("`{name}` is a container engine, and `network.mode: host` needs SSH");
+        problem("connect", message, "use `ssh://`, or `network.mode: bridge`")
+    } else if machine.controllers.saturating_add(machine.workers) > 1 {
+        let message = format!("with `network.mode: host`, `{name}` can have only one node");
+        problem("name", message, "use `controllers: 1` or `workers: 1`, or `network.mode: bridge`")
+    } else {
+        let interface = machine.interface.as_ref().filter(|interface| !is_interface(interface))?;
+        problem("interface", format!("`{interface}` is not a usable interface"), "`ip address` lists them")
     }
 }
 
@@ -283,39 +235,21 @@ fn machine_problems(config: &Config, machine: &MachineSettings, path: &Path, pro
 mod tests {
     use super::*;
 
-    fn command(connect: &str) -> Result<String, &'static str> {
-        connect.parse().map(|it: Connect| [vec![it.program.to_owned()], it.arguments].concat().join(" "))
-    }
-
     #[test]
-    fn connect_selects_program_and_arguments() {
-        for (connect, expected) in [
-            ("ssh://attic", "ssh attic"),
-            ("ssh://anna@[2001:db8::1]:2222", "ssh -lanna -p2222 2001:db8::1"),
-            ("docker://nas.example", "docker --host=tcp://nas.example:2376 --tlsverify"),
-            ("docker+ssh://anna@nas", "docker --host=ssh://anna@nas"),
-            ("docker+unix:///run/d.sock", "docker --host=unix:///run/d.sock"),
-            ("docker:nas", "docker --context=nas"),
-            ("podman", "podman"),
+    fn machines_own_network_needs_ssh_and_one_node_on_each() {
+        let parse = |machine: &str| {
+            let text =
+                format!("network: {{ mode: host, interface: eth0 }}\nmachines: [{{ name: a, {machine} }}]");
+            Config::parse(&text).map_err(|error| error.findings[0].message.clone())
+        };
+        let config = parse("connect: 'ssh://a', controllers: 1, interface: enp3s0").unwrap();
+        assert_eq!([Some("a"), None].map(|it| config.interface(it).unwrap()), ["enp3s0", "eth0"]);
+        for (machine, reason) in [
+            ("connect: 'ssh://a', controllers: 1, workers: 1", "only one node"),
+            ("connect: 'docker://a', controllers: 1", "needs SSH"),
+            ("connect: 'ssh://a', controllers: 1, interface: 'a b'", "not a usable interface"),
         ] {
-            assert_eq!(command(connect).as_deref(), Ok(expected));
-        }
-    }
-
-    #[test]
-    fn connect_cannot_inject_options_or_commands() {
-        for connect in [
-            "",
-            "attic",
-            "ssh://",
-            "ssh://-oProxyCommand=x",
-            "ssh://-F@h",
-            "ssh://a`b`",
-            "ssh://h:x",
-            "ssh://h/p",
-            "docker:-H",
-        ] {
-            assert!(command(connect).is_err(), "{connect}");
+            assert!(parse(machine).unwrap_err().contains(reason), "{machine}");
         }
     }
 

@@ -12,7 +12,8 @@ use super::quantity::Quantity;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct NodeSettings {
-    /// Name of the node: `controller-0`, `controller-1`, …, `worker-0`, `worker-1`, …
+    /// Name of the node: `controller-0`, `controller-1`, …, `worker-0`, `worker-1`, … With `join: true`, also that of a node
+    /// that joined, for its labels and taints.
     #[schemars(example = "controller-0")]
     pub name: String,
     /// Labels of the Node object.
@@ -34,6 +35,11 @@ pub struct NodeSettings {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(example = "4Gi")]
     pub memory: Option<Quantity>,
+    /// Only for workers: the label of controllers promotes this node to a controller, which has all keys of the cluster.
+    /// Removing the label demotes it.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    #[schemars(example = false)]
+    pub may_control: bool,
 }
 
 /// A taint, as in `kubectl taint`.
@@ -81,6 +87,11 @@ pub struct MountSettings {
 }
 
 impl NodeSettings {
+    /// Whether the name is not one that the configuration gives to its own nodes.
+    pub(crate) fn is_of_joined(&self) -> bool {
+        super::Role::of_node_name(&self.name).is_none()
+    }
+
     /// The paths of this machine that the node uses, each with its setting.
     pub(super) fn machine_paths(&self) -> impl Iterator<Item = (&Utf8PathBuf, String)> {
         let mounts = self.mounts.iter().enumerate();

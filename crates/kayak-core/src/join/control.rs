@@ -1,4 +1,4 @@
-//! Promotion of nodes on other machines to controllers: files that the node needs for it, and rights of the
+//! Promotion of workers to controllers by their label: files that the node needs for it, and rights of the
 //! controllers' agents. Admission policies ([`crate::admission`]) decide which nodes may get the controllers' label.
 
 use serde_json::json;
@@ -8,26 +8,27 @@ use crate::component;
 use crate::form::static_pod;
 use crate::names::{
     AGENT_SIGNER, CONTROLLER_AGENTS_GROUP, CONTROLLERS_CONFIG_MAP, ETCD_CLIENT_SIGNER, ETCD_MEMBER_SIGNER,
-    LEADER_ELECTED, SHARED_SECRETS_SIGNER,
+    INPUTS, LEADER_ELECTED, SHARED_SECRETS_SIGNER,
 };
 use crate::node::Candidate;
 use crate::object::{Object, cluster_role, cluster_role_binding, group, role_with_binding, to_yaml};
 use crate::paths::ACTING_FILE;
 use crate::pki::{Authority, KeyStore, MissingKey, Pair, Secret, etcd_member_id};
 
-/// A placeholder in the etcd member's manifest for the digest of its future certificates.
-pub const INPUTS: &str = "@certificates@";
-const DIRECTORY: &str = "/etc/kubernetes/kayak/controller";
+/// The agent's configuration while the node is a controller.
+pub(crate) const CONFIG_FILE: &str = "/etc/kubernetes/kayak/controller/node.json";
+/// The manifest of the node's etcd member, with [`INPUTS`].
+pub const MEMBER_FILE: &str = "/etc/kubernetes/kayak/controller/etcd.yaml";
 /// The certificate and key of the agent's identity as a controller.
 pub const AGENT_FILE: &str = "/etc/kubernetes/kayak/controller/agent.pem";
 
 /// Returns `None` unless the node may become a controller.
-pub(crate) fn candidate(cluster: &Cluster) -> Option<Candidate> {
-    cluster.joined.as_ref().filter(|joined| joined.may_control).map(|_| Candidate {
+pub(crate) fn candidate(cluster: &Cluster, node: &Node) -> Option<Candidate> {
+    cluster.may_control(node).then(|| Candidate {
         label: cluster.config.controller_label.clone(),
         acting_file: ACTING_FILE.into(),
-        config_file: format!("{DIRECTORY}/node.json"),
-        member_file: format!("{DIRECTORY}/etcd.yaml"),
+        config_file: CONFIG_FILE.into(),
+        member_file: MEMBER_FILE.into(),
         agent_file: AGENT_FILE.into(),
     })
 }
@@ -49,7 +50,7 @@ pub(crate) fn member_manifest(cluster: &Cluster, node: &Node) -> Result<String, 
 }
 
 /// The rights with which controllers' agents promote nodes.
-pub(super) fn objects() -> Vec<Object> {
+pub(crate) fn objects() -> Vec<Object> {
     let agents = group(CONTROLLER_AGENTS_GROUP);
     let own = [ETCD_MEMBER_SIGNER, ETCD_CLIENT_SIGNER, SHARED_SECRETS_SIGNER];
     let name = "kayak:controllers-join";

@@ -5,6 +5,7 @@ mod machine_settings;
 mod record;
 mod reserved;
 mod skew;
+mod takeover;
 mod token;
 
 pub use machine_settings::{ForeignSettings, MachineSettings};
@@ -12,19 +13,25 @@ pub use record::{InvalidName, Record, node_name, records};
 pub use reserved::{InvalidAddress, Reserved, node_address};
 pub(crate) use skew::minor;
 pub use skew::{CLOCK_SKEW, Skew, clocks_differ, skew};
+pub use takeover::{ClusterCopy, CopyError, managers};
 pub use token::{CaHash, InvalidToken, Token, TokenTerms, join_line, secret_id};
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::admission;
-use crate::cluster::{Cluster, Joined, Node, Role};
+use crate::cluster::{Cluster, Joined, Moved, Node, Role};
 use crate::config::{
     Api, Components, Config, Environment, Kubelet, NetworkMode, Overrides, StorageSettings, Taint,
 };
 use crate::host;
-use crate::names::{INVITATION_CONFIG_MAP, INVITATION_KEY, JOINED_CONFIG_MAP, JOINING_GROUP};
-use crate::object::{Object, cluster_role_binding, config_map, group, object, role_with_binding};
+use crate::names::{
+    CONTROLLERS_CONFIG_MAP, INVITATION_CONFIG_MAP, INVITATION_KEY, JOINED_CONFIG_MAP, JOINING_GROUP,
+};
+use crate::object::{Object, ObjectId, cluster_role_binding, config_map, group, object, role_with_binding};
 use crate::pki::MissingKey;
 
 /// How many seconds a joining machine waits for its certificate. Agents ignore older requests.
@@ -39,6 +46,9 @@ pub struct Invitation {
     /// The settings that concern all nodes.
     pub config: Config,
     pub controllers: Vec<Node>,
+    /// The image of all etcd members. Earlier versions do not name it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub etcd: Option<String>,
 }
 
 /// The options of `kayak join`.
@@ -83,7 +93,17 @@ impl Invitation {
             ..Config::default()
         };
         let controllers = cluster.controllers().cloned().collect();
-        Self { config, controllers }
+        Self { config, controllers, etcd: Some(cluster.images.etcd.clone()) }
+    }
+
+    /// Adds the controllers in the data of the ConfigMap `kayak-controllers`: the configured ones may be off.
+    pub fn add_controllers(&mut self, listed: &BTreeMap<String, String>) {
+        for (name, frontend) in listed {
+            let Ok(frontend) = frontend.parse::<SocketAddr>() else { continue };
+            if self.controllers.iter().all(|node| node.name != *name) {
+                self.controllers.push(Node::controller_at(name, frontend.ip()));
+            }
+        }
     }
 
     /// The configuration of the joining machine.
@@ -117,14 +137,27 @@ impl Invitation {
         };
         let config = Config { kubernetes: own.kubernetes, ..self.configure(&joining) };
         let source = serde_json::to_string_pretty(&config).unwrap_or_default();
-        let joined = Joined { controllers: self.controllers.clone(), ..joined.clone() };
+        let mut joined = Joined { controllers: self.controllers.clone(), ..joined.clone() };
+        for node in &mut joined.controllers {
+            node.address = Moved::correct(&joined.moved, &node.name, node.address);
+        }
         Cluster { config, source, joined: Some(joined), ..cluster.clone() }
     }
 
     /// Renders the files of a joined machine's node that change with the cluster's settings.
     pub fn files(&self, cluster: &Cluster) -> Result<host::Files, MissingKey> {
-        let updated = self.update(cluster);
-        updated.nodes.first().map_or(Ok(host::Files::new()), |node| host::settings(&updated, node))
+        let updated = self.update_with_etcd(cluster);
+        // A machine that takes the cluster over writes the files of its node itself.
+        let node = updated.nodes.first().filter(|own| self.controllers.iter().all(|it| it.name != own.name));
+        node.map_or(Ok(host::Files::new()), |node| host::settings(&updated, node))
+    }
+
+    /// As [`Self::update`], also with the cluster's image of etcd, which the machine's bundle may not have.
+    #[must_use]
+    pub fn update_with_etcd(&self, cluster: &Cluster) -> Cluster {
+        let mut updated = self.update(cluster);
+        updated.images.etcd = self.etcd.clone().unwrap_or(updated.images.etcd);
+        updated
     }
 
     /// The reserved names and addresses that a joining machine can check itself. The controllers' agents check all of
@@ -135,18 +168,23 @@ impl Invitation {
     }
 
     /// Turns a configuration resolved on this machine into the joined cluster.
-    pub fn join(&self, mut cluster: Cluster, joining: &JoiningNode) -> Cluster {
-        cluster.config.nodes.iter_mut().for_each(|settings| settings.name.clone_from(&joining.node));
-        let own = cluster.nodes.into_iter().next();
-        let nodes = own.map(|node| Node { name: joining.node.clone(), role: Role::Worker, ..node });
+    pub fn join(&self, cluster: Cluster, joining: &JoiningNode) -> Cluster {
+        let cluster = cluster.with_first_node(&joining.node);
+        let nodes = cluster.nodes.into_iter().next().map(|node| Node { role: Role::Worker, ..node });
         let joined = Joined {
             controllers: self.controllers.clone(),
             labels: joining.labels.clone(),
             taints: joining.taints.clone(),
             may_control: joining.may_control,
+            moved: Vec::new(),
         };
         Cluster { nodes: nodes.into_iter().collect(), joined: Some(joined), ..cluster }
     }
+}
+
+/// The ConfigMap with the [`Invitation`].
+pub fn invitation_id() -> ObjectId {
+    ObjectId::in_system("v1", "ConfigMap", INVITATION_CONFIG_MAP)
 }
 
 /// The invitation, and the rights of bootstrap tokens. Empty if no machine may join.
@@ -169,7 +207,7 @@ pub(crate) fn objects(cluster: &Cluster) -> Vec<Object> {
         "kayak:joining",
         &holders,
         &json!([
-            { "apiGroups": [""], "resources": ["configmaps"], "resourceNames": [INVITATION_CONFIG_MAP], "verbs": ["get"] },
+            { "apiGroups": [""], "resources": ["configmaps"], "resourceNames": [INVITATION_CONFIG_MAP, CONTROLLERS_CONFIG_MAP], "verbs": ["get"] },
         ]),
     );
     // To check whether a node's name is in use. `list` is not needed.
@@ -179,9 +217,8 @@ pub(crate) fn objects(cluster: &Cluster) -> Vec<Object> {
         &holders,
         &json!([{ "apiGroups": ["coordination.k8s.io"], "resources": ["leases"], "verbs": ["get"] }]),
     );
-    let control = control::objects().into_iter().chain(admission::joined(cluster));
     let objects = [invitation, records, request_certificates].into_iter();
-    objects.chain(read_invitation).chain(read_leases).chain(control).collect()
+    objects.chain(read_invitation).chain(read_leases).chain(admission::joined(cluster)).collect()
 }
 
 #[cfg(test)]
@@ -192,7 +229,7 @@ mod tests {
     const HOME: &str = "join: true\nnetwork: { mode: host, interface: tun0, egress: false, pods: 10.9.0.0/16 }\n\
                         kubelet: { env: { HTTPS_PROXY: 'http://me:secret@proxy' }, config: { maxPods: 50 } }";
 
-    fn joining() -> JoiningNode {
+    pub(super) fn joining() -> JoiningNode {
         JoiningNode {
             cluster: "there".into(),
             node: "attic".into(),
@@ -255,6 +292,12 @@ mod tests {
             ]
         );
         assert_eq!(changed.update(&there).config.nodes, there.config.nodes);
+
+        let upgraded = Invitation { etcd: Some("kayak.local/etcd:v9".into()), ..invitation };
+        let manifest = upgraded.files(&there).unwrap().remove(control::MEMBER_FILE);
+        assert!(
+            matches!(manifest, Some(host::Content::File(it)) if String::from_utf8_lossy(&it).contains("etcd:v9"))
+        );
     }
 
     #[test]

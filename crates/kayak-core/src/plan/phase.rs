@@ -307,6 +307,8 @@ pub enum Skipped {
     DeadNode(String),
     /// The temporary control plane is kept on this node.
     TemporaryStays(String),
+    /// The configuration has labels or taints for a node of another machine that the API is not known to have.
+    NotJoined(String),
 }
 
 impl fmt::Display for Skipped {
@@ -321,6 +323,9 @@ impl fmt::Display for Skipped {
                 "does not wait for pods on node `{node}`, which does not run and is no longer in the configuration \
                  (`--remove node/{node}` removes it)"
             ),
+            Self::NotJoined(node) => {
+                write!(f, "does not label or taint `{node}`: run `kayak up` again when it has joined and the API answers")
+            }
             Self::TemporaryStays(node) => {
                 write!(f, "keeps the temporary control plane on `{node}` (`kayak up` replaces it)")
             }

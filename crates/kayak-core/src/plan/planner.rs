@@ -225,7 +225,8 @@ fn unregistered(desired: &Desired<'_>, seen: &Observed, core: &[&Node]) -> Vec<C
 fn inject(rollout: Rollout<'_>, later: &BTreeSet<ObjectId>) -> (Phase, Vec<ObjectId>) {
     let Rollout { desired, seen, .. } = rollout;
     let (mut apply, mut revert) = (Vec::new(), Vec::new());
-    for id in desired.objects.iter().filter(|id| !later.contains(id)) {
+    let absent: Vec<_> = skipped::absent_nodes(desired, seen).collect();
+    for id in desired.objects.iter().filter(|id| !later.contains(id) && !absent.contains(id)) {
         let object = match &seen.api {
             Fact::Unknown(_) => None,
             Fact::Known(api) => api.objects.get(id),

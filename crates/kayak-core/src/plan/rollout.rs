@@ -11,6 +11,7 @@ use super::restart::{restarts, update};
 use super::skipped::can_hold;
 use crate::cluster::{Node, Role};
 use crate::host::is_of_units;
+use crate::join::control::MEMBER_FILE;
 use crate::join::minor;
 use crate::names::{ETCD, INVITATION_CONFIG_MAP, KUBE_APISERVER, LEADER_ELECTED};
 use crate::object::ObjectId;
@@ -33,7 +34,8 @@ pub(super) enum Turn {
 
 /// Whether a changed file belongs to a running etcd member.
 pub(super) fn is_of_etcd(path: &str) -> bool {
-    path == format!("{MANIFEST_DIR}/{ETCD}.yaml") || path.starts_with(&format!("{SECRETS_DIR}/{ETCD}/"))
+    [format!("{MANIFEST_DIR}/{ETCD}.yaml").as_str(), MEMBER_FILE].contains(&path)
+        || path.starts_with(&format!("{SECRETS_DIR}/{ETCD}/"))
 }
 
 #[derive(Clone, Copy)]

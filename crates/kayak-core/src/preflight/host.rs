@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use super::{Findings, Network};
+use super::{CLUSTER_ALIVE, Findings, Network};
 use crate::cluster::{Cluster, HostNetwork};
 use crate::pod_network;
 use crate::ports::{AT_ADDRESS, AT_SECOND_ADDRESS, ON_LOOPBACK};
@@ -12,6 +12,20 @@ pub(super) fn check(cluster: &Cluster, network: &Network, found: &mut Findings) 
     let Some(host) = cluster.host_network() else { return };
     for socket in found.known("the listening sockets", &network.listeners).into_iter().flatten() {
         check_listener(&host, socket, found);
+    }
+    if !cluster.machines.is_empty() {
+        check_address(&host, network, found);
+    }
+    if let Some(Some(address)) =
+        found.known("whether the cluster is alive on other machines", &network.survivor)
+    {
+        found.error(
+            CLUSTER_ALIVE,
+            format!("a controller at {address} has a cluster with the address of this machine, or with this `api.vip`"),
+            "this command would start a second cluster beside it",
+            "if this machine has lost its disk, run `kayak admin take-over` on a remaining controller, then join this machine \
+             with a token; if that cluster is to end, run `kayak stop` on its machines",
+        );
     }
     if let Some(foreign) =
         found.known("the network objects of other Kubernetes installations", &network.foreign)
@@ -28,6 +42,22 @@ pub(super) fn check(cluster: &Cluster, network: &Network, found: &mut Findings) 
                  or use `network.mode: bridge`, where nodes have their own network",
                 commands.join("; ")
             ),
+        );
+    }
+}
+
+/// The address of one of the `machines` comes from the configuration, not from its interface.
+fn check_address(host: &HostNetwork, network: &Network, found: &mut Findings) {
+    let Some(interfaces) = found.known("the network interfaces", &network.interfaces) else { return };
+    let owner = interfaces.iter().find(|it| it.addresses.iter().any(|own| own.net.addr() == host.address));
+    if owner.is_none_or(|owner| owner.name != host.interface) {
+        found.error(
+            "address-missing",
+            format!("the interface `{}` does not have the address {}", host.interface, host.address),
+            "the node listens at this address, and only this interface reaches it",
+            owner.map_or("set the machine's `address`".into(), |it| {
+                format!("set the machine's `interface: {}`", it.name)
+            }),
         );
     }
 }

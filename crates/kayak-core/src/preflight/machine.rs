@@ -133,6 +133,8 @@ pub struct Network {
     /// Objects with the names that the cluster's network components would use, such as nftables tables, each with the
     /// command that removes it. Empty if they belong to this cluster.
     pub foreign: Fact<BTreeMap<String, String>>,
+    /// Before a cluster that machines may join is created: an address at which a controller of an earlier one is alive.
+    pub survivor: Fact<Option<std::net::IpAddr>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

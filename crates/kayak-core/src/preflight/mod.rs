@@ -27,6 +27,8 @@ use crate::plan::Fact;
 
 /// The name of findings about paths in the configuration that do not exist.
 pub const PATH_MISSING: &str = "path-missing";
+/// The name of the finding that the cluster to be created runs on other machines.
+pub const CLUSTER_ALIVE: &str = "cluster-alive";
 
 /// Worst first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

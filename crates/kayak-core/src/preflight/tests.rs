@@ -86,6 +86,7 @@ fn good() -> Machine {
             legacy_iptables: false,
             listeners: Fact::Known(Vec::new()),
             foreign: Fact::Known([].into()),
+            survivor: Fact::Known(None),
         },
         clock: Clock {
             now: NOW,
@@ -307,6 +308,13 @@ fn foreign_network_objects_matter_only_in_host_mode() {
     assert_eq!(reported(&cluster(""), &machine), []);
     assert_eq!(reported(&cluster(ON_TUN0), &machine), [("foreign-network", Severity::Error)]);
     assert!(findings(&cluster(ON_TUN0), &machine)[0].remedy.contains(delete));
+}
+
+#[test]
+fn cluster_that_is_alive_on_other_machines_is_an_error() {
+    let mut machine = good();
+    machine.network.survivor = Fact::Known(Some([10, 8, 0, 2].into()));
+    assert_eq!(reported(&cluster(ON_TUN0), &machine), [("cluster-alive", Severity::Error)]);
 }
 
 #[test]

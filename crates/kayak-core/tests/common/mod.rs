@@ -8,17 +8,23 @@ use kayak_core::config::Config;
 use kayak_core::pki::{Authority, KeyStore, Pair, Secret, certificates};
 
 pub(crate) fn cluster(yaml: &str) -> Cluster {
-    let images = Images::of("v1.36.3", |name| Ok::<_, ()>(format!("kayak.local/{name}:v1"))).unwrap();
+    let config = Config::parse(yaml).unwrap();
+    let tag = config.kubernetes.as_deref().unwrap_or("1");
+    let images = Images::of("v1.36.3", |name| Ok::<_, ()>(format!("kayak.local/{name}:v{tag}"))).unwrap();
+    let interface = |name: &str, addresses: [&str; 2]| {
+        (name.to_owned(), addresses.map(|own| own.parse::<IpAddr>().unwrap().into()).into())
+    };
     let machine = MachineFacts {
         nameservers: ["192.0.2.53", "127.0.0.53"].map(|address| address.parse().unwrap()).into(),
-        interfaces: [(
-            "tun0".into(),
-            ["10.8.0.1", "fd00:8::1"].map(|own| own.parse::<IpAddr>().unwrap().into()).into(),
-        )]
+        interfaces: [
+            interface("tun0", ["10.8.0.1", "fd00:8::1"]),
+            interface("tun1", ["10.9.0.1", "fd00:9::1"]),
+        ]
         .into(),
+        ca_bundle: Some("/etc/ssl/cert.pem".into()),
         ..MachineFacts::default()
     };
-    Cluster::resolve(Config::parse(yaml).unwrap(), yaml, images, &machine).unwrap()
+    Cluster::resolve(config, yaml, images, &machine).unwrap()
 }
 
 pub(crate) fn keys(cluster: &Cluster) -> KeyStore {

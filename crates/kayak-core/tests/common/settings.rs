@@ -2,6 +2,7 @@
 
 /// A setting, the configuration before, and the configuration with another value.
 pub(crate) const CHANGES: &[(&str, &str, &str)] = &[
+    ("kubernetes", "", "kubernetes: '1.37'"),
     ("profile", "", "profile: home"),
     ("controllers", "", "controllers: 3"),
     ("workers", "", "workers: 2"),
@@ -9,6 +10,7 @@ pub(crate) const CHANGES: &[(&str, &str, &str)] = &[
     ("controllerLabel", "", "controllerLabel: master=true"),
     ("podSecurity", "", "podSecurity: baseline"),
     ("network.mode", "", HOST),
+    ("network.interface", HOST, "network: { mode: host, interface: tun1 }"),
     ("network.egress", "", "network: { egress: false }"),
     ("network.nodes", "", "network: { nodes: 10.253.0.0/24 }"),
     ("network.pods", "", "network: { pods: 10.243.0.0/16 }"),
@@ -41,6 +43,8 @@ pub(crate) const CHANGES: &[(&str, &str, &str)] = &[
     ("metrics.server", "", "metrics: { server: false }"),
     ("metrics.prometheusNamespace", "", "metrics: { prometheusNamespace: monitoring }"),
     ("ingress.enabled", "", "ingress: { enabled: true }"),
+    ("pki.etcdCa", "", "pki: { etcdCa: { certificate: /srv/ca.crt, key: /srv/ca.key } }"),
+    ("pki.trustMachine", "", "pki: { trustMachine: true }"),
     ("backup.directory", "", BACKUP),
     ("backup.s3", "", "backup: { s3: 's3://b', s3CredentialsFile: s3.env, recipients: [age1a] }"),
     (
@@ -75,11 +79,22 @@ pub(crate) const CHANGES: &[(&str, &str, &str)] = &[
         "",
         "registries: [{ name: registry.example.com, endpoint: \"https://192.0.2.7:5000\" }]",
     ),
+    (
+        "machines[]",
+        "machines: [{ name: a, connect: 'ssh://192.0.2.1', controllers: 1 }]",
+        "machines: [{ name: a, connect: 'ssh://192.0.2.1', controllers: 1, workers: 1 }]",
+    ),
+    (
+        "nodes[].name",
+        "workers: 1\nnodes: [{ name: controller-0, labels: { disk: ssd } }]",
+        "workers: 1\nnodes: [{ name: worker-0, labels: { disk: ssd } }]",
+    ),
     ("nodes[].labels", "", "nodes: [{ name: controller-0, labels: { disk: ssd } }]"),
     ("nodes[].taints[]", "", "nodes: [{ name: controller-0, taints: [{ key: quiet, effect: NoSchedule }] }]"),
     ("nodes[].mounts[]", "", "nodes: [{ name: controller-0, mounts: [{ host: /srv }] }]"),
     ("nodes[].devices", "", "nodes: [{ name: controller-0, devices: [/dev/fuse] }]"),
     ("nodes[].memory", "", "nodes: [{ name: controller-0, memory: 4Gi }]"),
+    ("nodes[].mayControl", "workers: 1", "workers: 1\nnodes: [{ name: worker-0, mayControl: true }]"),
 ];
 
 const BACKUP: &str = "backup: { directory: /srv, recipients: [age1a] }";

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 
 use kayak_core::access::configuration;
 use kayak_core::assets::{Assets, CLUSTER_FILE, RENDERED};
+use kayak_core::cluster::Role;
 use kayak_core::config::{EFFECTS, Effect};
 use kayak_core::paths::CLUSTER_CONFIG;
 use kayak_core::pki::certificates;
 use kayak_core::plan::{
-    Check, ContainerState, NodeSeen, ObjectSeen, Phase, PhaseId, Plan, Step, Update, Violation, lint,
+    Check, ContainerState, NodeSeen, ObjectSeen, Phase, PhaseId, Plan, Step, Update, Violation, lint, node_id,
 };
 
 use crate::common::assets;
@@ -86,6 +87,31 @@ fn joined_machines_follow_one_by_one_and_are_drained_for_a_new_kubelet() {
     fleet.api().joined = joined.map(|(name, update)| (name.to_owned(), update)).into();
     fleet.api().cordoned.insert("interrupted".into());
     insta::assert_snapshot!("joined_machines", fleet.plan());
+}
+
+#[test]
+fn labels_reach_a_node_of_another_machine_only_after_it_has_joined() {
+    let mut fleet = Fleet::healthy(
+        "join: true\nnetwork: { mode: host, interface: tun0 }\nnodes: [{ name: attic, labels: { disk: big } }]",
+    );
+    fleet.api().objects.insert(node_id("attic"), ObjectSeen::Missing);
+    assert!(fleet.plan().is_empty());
+    fleet.api().objects.insert(node_id("attic"), present(&[".metadata.labels.disk"], &[]));
+    assert_eq!(fleet.plan().phases[0].steps, [Step::Apply(vec![node_id("attic")])]);
+}
+
+#[test]
+fn etcd_of_a_promoted_worker_changes_in_its_turn() {
+    let before = "workers: 1\nnodes: [{ name: worker-0, mayControl: true }]\n";
+    let mut fleet =
+        changed(before, &format!("{before}components: {{ etcd: {{ extraArgs: {{ max-wals: 3 }} }} }}"));
+    fleet.assets.cluster.nodes[1].role = Role::Controller;
+    fleet.node("worker-0").member = true;
+    let plan = fleet.plan();
+    let writes = plan.phases.iter().filter(|phase| phase.steps.iter().any(|step| step.node().is_some()));
+    let gates: Vec<_> = writes.filter_map(|phase| phase.gate.first()).collect();
+    let [first, second] = ["controller-0", "worker-0"].map(|node| Check::MemberUpdated(node.into()));
+    assert!(gates.ends_with(&[&first, &second]), "{plan}");
 }
 
 #[test]
@@ -193,25 +219,16 @@ fn lint_refuses_unsafe_changes_of_a_running_cluster() {
 /// Restarts are planned from the nodes' containers, which the simulator has.
 #[test]
 fn every_setting_takes_effect_or_is_refused() {
-    // These need another machine or bundle.
-    const ELSEWHERE: [&str; 9] = [
-        "name",
-        "kubernetes",
-        "driver",
-        "machines[]",
-        "network.tunnelPort",
-        "nodes[].name",
-        "network.interface",
-        "pki.etcdCa",
-        "pki.trustMachine",
-    ];
-    let mut tried = BTreeSet::from(ELSEWHERE);
+    // These concern the driver only, or select another cluster. `machines::commands_treat_…` changes the former.
+    let mut tried = BTreeSet::from(["name", "driver", "network.tunnelPort"]);
     for &(setting, before, after) in CHANGES {
         tried.insert(setting);
         let (_, effect) = EFFECTS.iter().find(|(name, _)| *name == setting).unwrap();
         let fleet = changed(before, after);
         let refused = fleet.assets.cluster.config.refused_change(&assets(before).cluster.config, false);
-        assert_eq!(refused.is_some(), matches!(effect, Effect::Refused(_)), "{setting}: {refused:?}");
+        // CAs are compared with the nodes' files, which the simulator has.
+        let is_refused = matches!(effect, Effect::Refused(_)) && !setting.starts_with("pki.");
+        assert_eq!(refused.is_some(), is_refused, "{setting}: {refused:?}");
         if *effect == Effect::Rollout {
             assert!(has_effect(before, after), "`{setting}` changes nothing");
             fleet.plan();

@@ -8,6 +8,7 @@ use futures::stream::{BoxStream, unfold};
 use kayak_core::assets::Content;
 use kayak_core::chain::chain;
 use kayak_core::component::etcd::is_mirror_of;
+use kayak_core::join::control::MEMBER_FILE;
 use kayak_core::names::ETCD;
 use kayak_core::object::ObjectId;
 use kayak_core::paths::MANIFEST_DIR;
@@ -58,7 +59,8 @@ fn restarted<'a>(cluster: &'a ClusterHandle, node: &'a str) -> BoxStream<'a, Ver
 }
 
 fn manifest(cluster: &ClusterHandle, node: &str) -> Vec<u8> {
-    match cluster.assets.node_files(node).get(&format!("{MANIFEST_DIR}/{ETCD}.yaml")) {
+    let files = cluster.assets.node_files(node);
+    match files.get(&format!("{MANIFEST_DIR}/{ETCD}.yaml")).or(files.get(MEMBER_FILE)) {
         Some(Content::File(text)) => text.clone(),
         Some(Content::Link(_)) | None => Vec::new(),
     }

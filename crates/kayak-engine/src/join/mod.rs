@@ -12,7 +12,9 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kayak_core::join::{CaHash, Invitation, LEASE_SECONDS, Skew, Token, clocks_differ, skew};
 use kayak_core::kubeconfig::with_token;
-use kayak_core::names::{INVITATION_CONFIG_MAP, INVITATION_KEY, JOINING_CONTROLLER_GROUP, JOINING_GROUP};
+use kayak_core::names::{
+    CONTROLLERS_CONFIG_MAP, INVITATION_CONFIG_MAP, INVITATION_KEY, JOINING_CONTROLLER_GROUP, JOINING_GROUP,
+};
 use kayak_core::pki::Secret;
 use kube::api::{Api, PostParams};
 use kube::client::Body;
@@ -155,5 +157,13 @@ async fn invitation(client: &kube::Client) -> Result<Invitation, JoinError> {
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "kube-system");
     let map = maps.get_opt(INVITATION_CONFIG_MAP).await.map_err(ask("get the settings for joining nodes"))?;
     let text = map.and_then(|map| map.data?.remove(INVITATION_KEY)).ok_or(JoinError::NotInvited)?;
-    serde_json::from_str(&text).map_err(|source| JoinError::Invitation(source.into()))
+    let mut invitation: Invitation =
+        serde_json::from_str(&text).map_err(|source| JoinError::Invitation(source.into()))?;
+    match maps.get(CONTROLLERS_CONFIG_MAP).await {
+        Ok(map) => invitation.add_controllers(&map.data.unwrap_or_default()),
+        // Clusters of earlier versions do not show it to tokens.
+        Err(kube::Error::Api(status)) if status.code == 403 => {}
+        Err(error) => return Err(ask("list the controllers")(error)),
+    }
+    Ok(invitation)
 }

@@ -4,6 +4,7 @@ mod disk;
 mod kernel;
 mod listeners;
 mod network;
+mod survivor;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -60,7 +61,7 @@ pub fn look_at_machine(cluster: &Cluster, dirs: &Dirs) -> Machine {
         cache: disk::look(&dirs.cache, &mounts),
         state,
         paths: named(cluster),
-        network: network::look(name, dirs),
+        network: network::look(cluster, dirs),
         clock: clock(&dirs.assets(name).join("tls")),
         kubernetes: other_kubernetes(),
     }

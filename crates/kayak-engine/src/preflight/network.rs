@@ -12,7 +12,7 @@ use kayak_core::preflight::{Interface, Network, OtherCluster, Route};
 use rustix::io::Errno;
 use rustix::net::netlink::NETFILTER;
 
-use super::{fact, listeners, setting};
+use super::{fact, listeners, setting, survivor};
 use crate::dirs::Dirs;
 use crate::driver::local::cgroup::Hierarchies;
 use crate::driver::local::{network as names, paths};
@@ -45,7 +45,8 @@ const FORWARD: u32 = 2;
 const DROP: u32 = 0;
 
 /// Skips what belongs to the cluster itself.
-pub(super) fn look(cluster: &str, dirs: &Dirs) -> Network {
+pub(super) fn look(desired: &Cluster, dirs: &Dirs) -> Network {
+    let cluster = desired.name();
     Network {
         interfaces: fact(interfaces()),
         routes: fact(routes(cluster)),
@@ -59,6 +60,7 @@ pub(super) fn look(cluster: &str, dirs: &Dirs) -> Network {
             .is_ok_and(|tables| tables.lines().any(|table| table == "filter")),
         listeners: fact(listeners::look(cluster)),
         foreign: fact(foreign(cluster)),
+        survivor: fact(survivor::look(desired, dirs)),
     }
 }
 

@@ -308,7 +308,7 @@ mod tests {
         let answers = answers(&[("controller-0", Status { frontends, ..Status::default() })]);
         let mut cluster = cluster(1, 0);
         let (controllers, labels, taints) = (Vec::new(), Vec::new(), Vec::new());
-        cluster.joined = Some(Joined { controllers, labels, taints, may_control: true });
+        cluster.joined = Some(Joined { controllers, labels, taints, may_control: true, moved: Vec::new() });
         let found: Vec<_> =
             joined(&cluster, &answers).into_iter().map(|it| (it.name, it.ready, it.reason)).collect();
         let reason = Some("its API server is not ready: refused".to_owned());

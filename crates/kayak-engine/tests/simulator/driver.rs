@@ -27,8 +27,12 @@ pub(crate) struct SimDriver {
 }
 
 pub(crate) fn facts() -> MachineFacts {
-    let address = IpAddr::from([10, 8, 0, 1]);
-    MachineFacts { interfaces: [("tun0".into(), vec![address.into()])].into(), ..MachineFacts::default() }
+    let interface = |name: &str, network| (name.to_owned(), vec![IpAddr::from([10, network, 0, 1]).into()]);
+    MachineFacts {
+        interfaces: [interface("tun0", 8), interface("tun1", 9)].into(),
+        ca_bundle: Some("/etc/ssl/cert.pem".into()),
+        ..MachineFacts::default()
+    }
 }
 
 /// The exit code of a program whose node was stopped: 128 and SIGKILL.

@@ -9,7 +9,7 @@ use kayak_core::assets::{Assets, Content};
 use kayak_core::chain::chain;
 use kayak_core::cluster::{Cluster, Images};
 use kayak_core::config::Config;
-use kayak_core::pki::KeyStore;
+use kayak_core::pki::{Authority, KeyStore};
 use kayak_core::plan::{Named, Plan};
 use kayak_engine::asset_dir::{self, Write};
 use kayak_engine::cluster::ClusterHandle;
@@ -118,6 +118,11 @@ impl Machine {
     /// Renders the assets with the kept keys and manual edits.
     pub(crate) fn render(&self, desired: &UpRequest) -> (Assets, BTreeMap<String, String>) {
         let (cluster, mut keys) = (cluster(desired), self.keys());
+        // The files in the configuration stand for a CA that the cluster does not know.
+        if cluster.config.pki.etcd_ca.is_some() {
+            keys.pairs.remove(Authority::Etcd.id());
+            keystore::ensure(&mut keys, &cluster, &BTreeMap::new(), OffsetDateTime::now_utc()).unwrap();
+        }
         let mut renderings = self.renderings.lock().unwrap();
         let same = renderings.iter().find(|(known, assets)| *known == keys && assets.cluster == cluster);
         let (mut assets, issued) = if let Some((_, assets)) = same {
@@ -220,8 +225,9 @@ pub(crate) struct Inventory {
 }
 
 fn cluster(desired: &UpRequest) -> Cluster {
-    let image = |name| Ok::<_, ()>(format!("kayak.local/{name}:v{}", desired.version));
-    let images = Images::of(&format!("v{}", desired.version), image).unwrap();
     let config = Config::parse(&desired.config).unwrap();
+    let version = config.kubernetes.clone().unwrap_or_else(|| desired.version.to_string());
+    let image = |name| Ok::<_, ()>(format!("kayak.local/{name}:v{version}"));
+    let images = Images::of(&format!("v{version}"), image).unwrap();
     Cluster::resolve(config, &desired.config, images, &facts()).unwrap()
 }

@@ -7,7 +7,8 @@ use crate::settings_table::CHANGES;
 use crate::world::World;
 
 /// These need several nodes, or patches of shared lists; the tests of the planner have them.
-const ELSEWHERE: [&str; 3] = ["controllers", "workers", "nodes[].taints[]"];
+const SKIPPED: [&str; 6] =
+    ["controllers", "workers", "machines[]", "nodes[].name", "nodes[].mayControl", "nodes[].taints[]"];
 
 fn up(config: &str) -> UpRequest {
     UpRequest { config: config.to_owned(), ..UpRequest::default() }
@@ -22,7 +23,7 @@ async fn running(config: &str) -> Machine {
 #[tokio::test(start_paused = true)]
 async fn every_setting_takes_effect_or_is_refused() {
     let default = running("").await;
-    for (setting, before, after) in CHANGES.iter().filter(|(setting, ..)| !ELSEWHERE.contains(setting)) {
+    for (setting, before, after) in CHANGES.iter().filter(|(setting, ..)| !SKIPPED.contains(setting)) {
         let mut machine = if before.is_empty() { default.copy() } else { running(before).await };
         let ending = machine.run(&up(after), None).await;
         let is_refused =

@@ -9,7 +9,8 @@ use camino::Utf8Path;
 use kayak_agent::etcd::Members;
 use kayak_backup::{Kind, Recipients, Store};
 use kayak_core::backup::Schedule;
-use kayak_core::paths::{BACKUP_DIR, BACKUP_SCHEDULE, JOINED_CLUSTER, SECRETS_DIR};
+use kayak_core::node::NodeConfig;
+use kayak_core::paths::{BACKUP_DIR, BACKUP_SCHEDULE, NODE_CONFIG, SECRETS_DIR};
 use kayak_core::pki::{S3_CREDENTIALS, Secret};
 use kayak_core::shared_secrets::PKI;
 use kayak_core::{duration, format};
@@ -25,8 +26,9 @@ const TURN: i64 = 600;
 pub async fn run() -> Result<i64, CommandError> {
     let Schedule { settings, origin, given_files } = format::read(&fs_err::read(BACKUP_SCHEDULE)?)?;
     let every = duration::seconds(&settings.every).map_err(CommandError::usage)?;
-    // The directory is on the cluster's first machine.
-    if settings.directory.is_some() && Utf8Path::new(JOINED_CLUSTER).exists() {
+    // Only configured controllers have the directory.
+    let node: NodeConfig = format::read(&fs_err::read(NODE_CONFIG)?)?;
+    if settings.directory.is_some() && node.candidate.is_some() {
         return Ok(every);
     }
     if let Some(directory) = settings.directory.as_ref().filter(|_| !Utf8Path::new(BACKUP_DIR).exists()) {

@@ -1,3 +1,5 @@
+mod take_over;
+
 use std::io::Read as _;
 use std::process::ExitCode;
 
@@ -22,6 +24,7 @@ pub enum AdminCommand {
     ///
     /// An old file is enough as long as one of its machines with a controller still has one.
     Import(FileArgs),
+    TakeOver(take_over::TakeOverArgs),
 }
 
 #[derive(clap::Args)]
@@ -38,6 +41,7 @@ pub fn run(cx: &Context, command: &AdminCommand) -> Result<ExitCode, CommandErro
     let (cluster, message) = match command {
         AdminCommand::Export(args) => (export(cx, &args.file, args.passphrase_file.as_deref())?, "exported"),
         AdminCommand::Import(args) => (import(cx, &args.file, args.passphrase_file.as_deref())?, "imported"),
+        AdminCommand::TakeOver(args) => return take_over::run(cx, args),
     };
     report::result(cx.output, &json!({ "cluster": cluster }), &format!("{message} cluster `{cluster}`"))?;
     Ok(ExitCode::SUCCESS)

@@ -181,14 +181,16 @@ fn require_rotatable(cx: &Context, name: &str, configuration: &Configuration) ->
     let label = &configuration.config.controller_label;
     let controllers = block_on(async {
         let cluster = cx.open(name).await?;
-        let joined = remote::recorded(cluster.client()).await?;
+        let configured =
+            cluster.assets.cluster.controllers().filter(|it| !cluster.promoted.contains(&it.name));
+        let configured: Vec<_> = configured.map(|node| &node.name).collect();
         let mut controllers = remote::labelled(cluster.client(), label).await?;
-        controllers.retain(|node| joined.contains_key(node));
+        controllers.retain(|node| !configured.contains(&node));
         Ok(controllers)
     })?;
     let Some(node) = controllers.first() else { return Ok(()) };
     Err(CommandError::usage(format!(
-        "controllers on other machines cannot replace their CAs: {}",
+        "controllers that a label has promoted cannot replace their CAs: {}",
         controllers.join(", ")
     ))
     .hint(format!("make them workers until the last step: `kayak kubectl label node {node} {}-`", label.name))
@@ -198,7 +200,7 @@ fn require_rotatable(cx: &Context, name: &str, configuration: &Configuration) ->
 /// Refuses the next step while nodes of other machines would be locked out by it.
 fn require_followed(cx: &Context, name: &str) -> Result<(), CommandError> {
     let ca = fs_err::read(cx.dirs.assets(name).join("tls/ca.crt"))?;
-    let missing = block_on(async { Ok(remote::not_following(cx.open(name).await?.client(), &ca).await?) })?;
+    let missing = block_on(async { Ok(remote::not_following(&cx.open(name).await?, &ca).await?) })?;
     let Some(node) = missing.first() else { return Ok(()) };
     let missing = missing.join(", ");
     Err(CommandError::failed(format!("nodes of other machines have not followed the step before: {missing}"))

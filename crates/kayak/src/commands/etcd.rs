@@ -96,14 +96,14 @@ fn move_leader(cx: &Context, node: Option<&str>) -> Result<(), CommandError> {
             .hint("`kayak etcd members` lists them"));
     }
     let leader = block_on(async {
-        Ok(Members::new(&addresses, &etcd::credentials(cx, &name)).move_leader(node).await?)
+        Ok(Members::new(&addresses, &etcd::credentials(cx, &name)?).move_leader(node).await?)
     })?;
     Ok(report::result(cx.output, &json!({ "leader": leader }), &format!("`{leader}` leads etcd"))?)
 }
 
 fn etcdctl(cx: &Context, arguments: &[String]) -> Result<Command, CommandError> {
     let name = running_cluster(cx)?;
-    let (mut addresses, credentials) = (block_on(etcd::addresses(cx, &name))?, etcd::credentials(cx, &name));
+    let (mut addresses, credentials) = (block_on(etcd::addresses(cx, &name))?, etcd::credentials(cx, &name)?);
     let mut command = Command::new(cx.program(&name, "etcdctl", |images| images.etcd)?);
     command
         .arg("--cacert")

@@ -110,7 +110,7 @@ fn print(cx: &Context, entry: &Entry) -> Result<(), CommandError> {
 
 /// Returns the API's URL. Refuses names and addresses that are missing in the API's certificate.
 fn url(cx: &Context, cluster: &str, server: &str) -> Result<String, CommandError> {
-    let certificate = fs_err::read_to_string(cx.dirs.assets(cluster).join("tls/kube-apiserver.crt"))?;
+    let certificate = fs_err::read_to_string(cx.admin_assets(cluster)?.join("tls/kube-apiserver.crt"))?;
     let names = server_names(&certificate);
     let address = server.parse::<IpAddr>().ok();
     // An address can be written in several ways.

@@ -2,19 +2,24 @@ mod repair;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_core::assets::{Assets, CLUSTER_FILE, Content};
 use kayak_core::plan::{ContainerState, DataSeen, EtcdData, Named, NotLost, Recover, survivor};
+use kayak_core::ports::ETCD_PEER_PORT;
 use kayak_engine::cluster::ClusterHandle;
 use kayak_engine::driver::NodeId;
 use kayak_engine::reconcile::decide;
-use kayak_engine::{asset_dir, remote};
+use kayak_engine::{asset_dir, members, remote};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use crate::args::RunArgs;
 use crate::configuration::Rendering;
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
+use crate::joined::JoinedController;
 use crate::plan::print;
 use crate::report::{self, Output};
 use crate::session::{Session, confirm, require_own};
@@ -42,7 +47,8 @@ pub struct RecoverArgs {
     #[arg(long)]
     temporary: bool,
 
-    /// These controllers are lost for ever: etcd continues with the data of the remaining one, and others join again
+    /// These controllers are lost for ever: etcd continues with the data of the remaining one, and others join again. A
+    /// machine that joined takes the cluster over
     #[arg(long, value_delimiter = ',', value_name = "NODE", conflicts_with_all = ["temporary", "etcd_data"])]
     lost: Vec<String>,
 
@@ -108,15 +114,34 @@ impl RecoverArgs {
         if self.lost.is_empty() {
             return Ok(None);
         }
-        Ok(Some(EtcdData::Member(survivor(&controllers, &self.lost)?)))
+        let survivor = survivor(&controllers, &self.lost)?;
+        require_silent(cluster, &self.lost).await?;
+        Ok(Some(EtcdData::Member(survivor)))
     }
+}
+
+/// Refuses to give up controllers of other machines whose etcd runs: there would be two clusters. The plan's rules cannot see
+/// that while this machine's nodes are stopped.
+async fn require_silent(cluster: &ClusterHandle, lost: &[String]) -> Result<(), CommandError> {
+    let joined = members::joined(&cluster.assets.cluster, cluster.driver.as_ref()).await?;
+    for (node, address) in joined.into_iter().filter(|(node, _)| lost.contains(node)) {
+        let connected = timeout(Duration::from_secs(2), TcpStream::connect((address, ETCD_PEER_PORT))).await;
+        if matches!(connected, Ok(Ok(_))) {
+            return Err(CommandError::usage(format!("`{node}` is not lost: its etcd answers at {address}"))
+                .hint("start this machine's node with `kayak resume`, or run `kayak stop` on that machine; nothing was changed"));
+        }
+    }
+    Ok(())
 }
 
 pub fn run(cx: &Context, args: &RecoverArgs) -> Result<ExitCode, CommandError> {
     cx.require_access()?;
-    let dir = match &args.assets {
-        Some(dir) => dir.clone(),
-        None => cx.dirs.assets(&cx.cluster_name()?),
+    let takes_over = args.assets.is_none() && !args.lost.is_empty();
+    let successor = if takes_over { JoinedController::find(cx, &cx.cluster_name()?)? } else { None };
+    let dir = match (&args.assets, &successor) {
+        (Some(dir), _) => dir.clone(),
+        (None, Some(controller)) => controller.assets_for_takeover(cx)?.0,
+        (None, None) => cx.dirs.assets(&cx.cluster_name()?),
     };
     if args.assets.is_none() && !dir.join(CLUSTER_FILE).exists() {
         return Err(CommandError::usage(format!("this machine keeps no assets of the cluster in `{dir}`"))
@@ -124,7 +149,9 @@ pub fn run(cx: &Context, args: &RecoverArgs) -> Result<ExitCode, CommandError> {
     }
     let assets = asset_dir::read(&dir)?;
     let name = assets.cluster.name().to_owned();
-    require_own(cx, &name)?;
+    if successor.is_none() {
+        require_own(cx, &name)?;
+    }
     if args.diagnoses() {
         return repair::run(cx, &name, args.yes, &args.run);
     }
@@ -135,8 +162,10 @@ pub fn run(cx: &Context, args: &RecoverArgs) -> Result<ExitCode, CommandError> {
         require_same_cluster(cx, &assets, &dir, &kept).await?;
         let cluster = ClusterHandle::new(assets, cx.driver()).await?;
         let etcd = args.etcd_data(&cluster, &former).await?;
-        let recover =
-            Recover { stays: args.temporary, etcd, former_nodes: former.clone(), ..Recover::default() };
+        let is_remote = |node: &&String| cluster.assets.cluster.nodes.iter().all(|own| own.name != **node);
+        let joined = args.lost.iter().filter(is_remote).filter(|node| !former.contains(node));
+        let former_nodes = former.iter().chain(joined).cloned().collect();
+        let recover = Recover { stays: args.temporary, etcd, former_nodes, ..Recover::default() };
         let revert = args.revert.iter().cloned().collect();
         let named = Named { revert, recover: Some(recover), ..Named::keeping_programs() };
         if !args.yes {

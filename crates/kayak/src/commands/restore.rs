@@ -10,9 +10,8 @@ use kayak_core::pki::Authority;
 use kayak_core::plan::{EtcdData, Named, Recover};
 use kayak_engine::cluster::ClusterHandle;
 use kayak_engine::reconcile::decide;
-use kayak_engine::recover::remote_controllers;
 use kayak_engine::sandbox::SNAPSHOT;
-use kayak_engine::{asset_dir, keystore, remote, volumes};
+use kayak_engine::{asset_dir, keystore, members, remote, volumes};
 use serde_json::json;
 use time::OffsetDateTime;
 
@@ -85,9 +84,10 @@ pub fn run(cx: &Context, args: &RestoreArgs) -> Result<ExitCode, CommandError> {
         decide(&cluster, &cx.dirs.assets(name), &BTreeMap::new(), &named).await?;
 
         let present = if runs { present(cx, name).await } else { None };
-        let joined: Vec<_> = remote_controllers(&cluster).await?.into_keys().collect();
+        let joined = members::joined(&cluster.assets.cluster, cluster.driver.as_ref()).await?;
+        let joined: Vec<_> = joined.into_keys().chain(cluster.promoted.clone()).collect();
         if present.is_none() && !joined.is_empty() {
-            return Err(CommandError::usage(format!("{} of other machines would keep their data", joined.join(", ")))
+            return Err(CommandError::usage(format!("the promoted controllers would keep their data: {}", joined.join(", ")))
                 .hint("start all machines, or give up the lost ones with `kayak recover --lost`; nothing was changed"));
         }
         print_changes(cx, &backup, &objects, present.as_ref().map(|(_, index)| index))?;

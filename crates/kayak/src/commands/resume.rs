@@ -1,28 +1,43 @@
+use std::net::IpAddr;
 use std::process::ExitCode;
 
 use futures::future::try_join_all;
 use kayak_core::assets::{Assets, Content};
-use kayak_core::paths::{ACTING_FILE, KUBELET_PKI};
+use kayak_core::cluster::{Cluster, Moved};
+use kayak_core::join::{Invitation, node_name};
+use kayak_core::names::CONTROLLERS_CONFIG_MAP;
+use kayak_core::paths::{ACTING_FILE, INVITATION_FILE, KUBELET_PKI};
 use kayak_core::plan::{ContainerState, Named};
 use kayak_core::ports::API_PORT;
 use kayak_engine::driver::{NodeId, reachable_nodes};
 use kayak_engine::join::tokens::ca_hash;
-use kayak_engine::keystore;
+use kayak_engine::{keystore, members};
 use time::OffsetDateTime;
 
 use crate::args::RunArgs;
-use crate::configuration::Configuration;
+use crate::configuration::{Configuration, Rendering};
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::session::{apply, bring_up_kept};
+use crate::joined::JoinedController;
+use crate::session::{Session, apply, bring_up_kept};
 
 /// Start a stopped cluster again, as it was last brought up; a running one is left alone
 ///
 /// Certificates that have expired meanwhile are issued again. If the machine has another address, the cluster moves there.
 #[derive(clap::Args)]
 pub struct ResumeArgs {
+    /// On a controller that joined: the new address of another controller, if all machines have new ones; repeatable
+    #[arg(long = "peer", value_name = "NODE=ADDRESS", value_parser = peer)]
+    peers: Vec<(String, IpAddr)>,
+
     #[command(flatten)]
     run: RunArgs,
+}
+
+fn peer(text: &str) -> Result<(String, IpAddr), String> {
+    let (node, address) = text.split_once('=').ok_or("a peer is `NODE=ADDRESS`")?;
+    let address = address.parse().map_err(|_| format!("`{address}` is no IP address"))?;
+    Ok((node_name(node).map_err(|error| error.to_string())?, address))
 }
 
 pub fn run(cx: &Context, args: &ResumeArgs) -> Result<ExitCode, CommandError> {
@@ -38,6 +53,20 @@ pub fn run(cx: &Context, args: &ResumeArgs) -> Result<ExitCode, CommandError> {
     let facts = block_on(async { Ok(cx.driver().facts().await?) })?;
     // An interface without an address, such as that of a VPN, may get it later.
     let has_moved = kept.at_current_addresses(&facts).is_ok_and(|now| now.nodes != kept.nodes);
+    match JoinedController::find(cx, kept.name())? {
+        Some(controller) if has_moved || !args.peers.is_empty() => {
+            let cluster =
+                block_on(as_known_to(cx, &controller.id, &kept.at_current_addresses(&facts)?, &args.peers))?;
+            return move_controller(cx, &controller, &assets, &cluster, &args.run).map_err(|error| {
+                error.hint("if the other controllers have new addresses too, name one: `kayak resume --peer NODE=ADDRESS`")
+            });
+        }
+        None if !args.peers.is_empty() => {
+            return Err(CommandError::usage("`--peer` is only for controllers that joined")
+                .hint("nothing was changed"));
+        }
+        Some(_) | None => {}
+    }
     if kept.joined.is_some() {
         require_accepted(cx, &assets, has_moved)?;
         let [join, token] = join_again(&assets);
@@ -48,9 +77,54 @@ pub fn run(cx: &Context, args: &ResumeArgs) -> Result<ExitCode, CommandError> {
     if has_moved {
         let (config, source) = (kept.config.clone(), kept.source.clone());
         let configuration = Configuration { config, source, given: false, is_from_file: false };
-        return apply(cx, &configuration, Named::default(), None, &args.run);
+        // The agent of a node that had joined has written its address there, which would count as an edit.
+        let revert =
+            kept.config.join.then(|| format!("configmap/{CONTROLLERS_CONFIG_MAP}")).into_iter().collect();
+        return apply(cx, &configuration, Named { revert, ..Named::default() }, None, &args.run);
     }
     bring_up_kept(cx, &directory, &Named::keeping_programs(), &args.run)
+}
+
+/// Returns the cluster with the settings and controllers that its node knew last, and with the new addresses of `peers`.
+async fn as_known_to(
+    cx: &Context,
+    node: &NodeId,
+    kept: &Cluster,
+    peers: &[(String, IpAddr)],
+) -> Result<Cluster, CommandError> {
+    let driver = cx.driver();
+    let known = members::known_to(driver.as_ref(), node).await?;
+    let cluster = match driver.get(node, INVITATION_FILE.into()).await? {
+        Some(json) => serde_json::from_slice::<Invitation>(&json)?.update_with_etcd(kept),
+        None => kept.clone(),
+    };
+    let of = |(node, to): &(String, IpAddr)| {
+        let from = *known.get(node).ok_or_else(|| {
+            let known = known.keys().cloned().collect::<Vec<_>>().join(", ");
+            CommandError::usage(format!("`{node}` is not among the controllers: {known}"))
+                .hint("nothing was changed")
+        })?;
+        Ok(Moved { node: node.clone(), from, to: *to })
+    };
+    Ok(cluster.with_moved(peers.iter().map(of).collect::<Result<_, CommandError>>()?))
+}
+
+/// Restarts a controller that joined with other addresses. Its agent then gives them to the cluster.
+fn move_controller(
+    cx: &Context,
+    controller: &JoinedController,
+    kept: &Assets,
+    cluster: &Cluster,
+    args: &RunArgs,
+) -> Result<ExitCode, CommandError> {
+    let session = Session::begin(cx, cluster, args)?;
+    let assets = controller.render_moved(cx, kept, cluster)?;
+    let files = controller.member_files(cx, &assets)?;
+    block_on(async {
+        cx.driver().stop(&controller.id).await?;
+        Ok(cx.driver().put(&controller.id, &files).await?)
+    })?;
+    session.bring_up(Rendering::kept(assets)?, &Named::keeping_programs(), None)
 }
 
 /// Starts nodes from their disks, as their machines do at boot: no plan can be made without all machines. Returns whether any
@@ -103,7 +177,7 @@ fn join_again(assets: &Assets) -> [String; 2] {
     let flag = if joined.is_some_and(|joined| joined.may_control) { " --controller" } else { "" };
     let join =
         format!("kayak --cluster {} join {address} --ca-hash {ca} --token TOKEN", assets.cluster.name());
-    let token = format!("`kayak token create{flag}` on the cluster's first machine creates the token");
+    let token = format!("`kayak token create{flag}` on a controller creates the token");
     [
         format!("join again, the node keeps its data: `{join}`"),
         format!("{token}, and prints the cluster's present address"),

@@ -12,7 +12,7 @@ use crate::configuration::read;
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
 use crate::report::{self, Output};
-use crate::session::require_own;
+use crate::session::running_cluster;
 
 #[derive(clap::Subcommand)]
 pub enum TokenCommand {
@@ -43,11 +43,7 @@ pub struct RevokeArgs {
 }
 
 pub fn run(cx: &Context, command: &TokenCommand) -> Result<ExitCode, CommandError> {
-    cx.require_access()?;
-    let name = cx.cluster_name()?;
-    cx.require_running(&name)?;
-    require_own(cx, &name)?;
-    let directory = cx.dirs.assets(&name);
+    let directory = cx.admin_assets(&running_cluster(cx)?)?;
     let cluster = asset_dir::read(&directory)?.cluster;
     let admin = read(&asset_dir::kubeconfig(&directory))?;
     match command {
@@ -65,7 +61,7 @@ fn create(cx: &Context, cluster: &Cluster, admin: &str, args: &CreateArgs) -> Re
         ))
         .hint("set `join: true` in it, and run `kayak up`; no token was created"));
     }
-    let ca = read(&cx.dirs.assets(cluster.name()).join("tls/ca.crt"))?;
+    let ca = read(&cx.admin_assets(cluster.name())?.join("tls/ca.crt"))?;
     let pin: CaHash = tokens::ca_hash(&ca)
         .ok_or_else(|| CommandError::failed("the cluster's CA certificate is invalid"))?;
     let (token, until) = block_on(async {

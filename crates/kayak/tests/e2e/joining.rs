@@ -2,23 +2,22 @@
 //! connects them.
 
 mod controller;
+mod refusals;
 mod removal;
 mod tokens;
 
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
 use crate::access::FOREIGN_ENDPOINT;
-use crate::cluster::{
-    Cluster, FIRST, Running, empty_directory, eventually, expect, guest_state, show, succeed,
-};
+use crate::cluster::{Cluster, FIRST, empty_directory, eventually, expect, guest_state, show, succeed};
 use crate::netns::Netns;
 use crate::processes::KUBELET;
 use crate::upgrade::{assert_agent_is, give_older_kubelet, rebuilt_kayak};
-use crate::{scan, web};
+use crate::web;
 
 /// The addresses of the first and of the second machine.
 const ADDRESSES: [&str; 2] = ["10.253.62.1", "10.253.62.2"];
@@ -27,8 +26,6 @@ const SETTINGS: &str = "  mode: host\n  interface: e2e-lan\njoin: true\ncontroll
                         api: { vip: 10.253.62.250 }\n";
 /// The node of the second machine.
 const GUEST: &str = "attic";
-/// The address of a server that has the certificate of the API server, but another clock.
-const LATE_SERVER: &str = "10.253.62.1:7000";
 
 pub fn machine_joins_becomes_controller_and_is_removed() {
     let machines = Machines::new();
@@ -78,7 +75,7 @@ pub fn joined_controller_restarts_is_demoted_and_removed_when_dead() {
     let start = Instant::now();
     machines.cluster.up();
     assert!(start.elapsed() < Duration::from_mins(1), "`up` does not wait for the other machine");
-    machines.join_again_after_the_certificate_expired();
+    machines.join_again_with_an_expired_certificate_and_another_address();
     machines.remove_dead_node();
     machines.move_to_another_address();
 }
@@ -162,7 +159,7 @@ impl Machines {
         self.guest.kayak(&["resume"]);
     }
 
-    fn join_again_after_the_certificate_expired(&self) {
+    fn join_again_with_an_expired_certificate_and_another_address(&self) {
         let mut params = rcgen::CertificateParams::default();
         params.not_after = rcgen::date_time_ymd(2020, 1, 1);
         let expired = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem();
@@ -172,6 +169,9 @@ impl Machines {
         let words =
             ["its certificate has expired", "join 10.253.62.1:6443", "kayak token create --controller"];
         self.guest.expect(1, &["resume"], &words);
+        self.second.ip("address del 10.253.62.2/24 dev e2e-lan");
+        self.second.ip("address add 10.253.62.4/24 dev e2e-lan");
+        self.guest.expect(1, &["resume"], &["another address than when it joined"]);
         let token = self.token(&["--controller"]);
         // The node ran a moment ago, so its name is taken until its lease ends.
         eventually("the node's name", || {
@@ -179,6 +179,7 @@ impl Machines {
             if output.status.success() { Ok(()) } else { Err(show(&output)) }
         });
         self.wait_until_ready("True");
+        self.cluster.wait_for(&["get", "node", GUEST, "-o", "wide"], |node| node.contains("10.253.62.4"));
         assert!(disk.join("mine").exists(), "the node keeps its data");
         self.guest.kayak(&["stop"]);
         self.wait_until_ready("Unknown");
@@ -239,83 +240,6 @@ impl Machines {
         let path = "jsonpath={.metadata.labels.disk} {.spec.taints}";
         let node = self.cluster.kubectl(&["get", "node", GUEST, "-o", path]);
         assert!(node.starts_with("big ") && node.contains("night"), "{node}");
-    }
-
-    fn assert_invalid_joins_are_refused(&self) {
-        let (good, revoked) = (self.token(&[]), self.token(&[]));
-        let expired = self.token(&["--ttl", "1s"]);
-        self.cluster.kayak(&["token", "revoke", revoked["id"].as_str().unwrap()]);
-        eventually("the token's expiry", || {
-            let list: Value =
-                serde_json::from_str(&self.cluster.kayak(&["token", "list", "--output", "json"])).unwrap();
-            let find = |id: &Value| list.as_array().unwrap().iter().find(|token| token["id"] == *id);
-            assert_eq!(find(&revoked["id"]), None);
-            find(&expired["id"])
-                .filter(|token| token["expired"] != true)
-                .map_or(Ok(()), |it| Err(it.to_string()))
-        });
-        let token = good["token"].as_str().unwrap();
-        let hash = good["caHash"].as_str().unwrap();
-        let join =
-            |address, hash, name| vec!["join", address, "--token", token, "--ca-hash", hash, "--name", name];
-        let other_hash = format!("sha256:{}", "0".repeat(64));
-        let [first, _] = ADDRESSES;
-        let cases: [(Vec<&str>, &[&str]); 10] = [
-            (join(first, &other_hash, GUEST), &["does not have the hash"]),
-            (join(first, hash, FIRST), &["the node name `controller-0` is taken", "--name NAME"]),
-            (join(first, hash, "Attic."), &["is not a valid node name"]),
-            (join("10.253.62.77", hash, GUEST), &["nothing answers at 10.253.62.77:6443"]),
-            (join("10.253.62.1:1", hash, GUEST), &["nothing answers at 10.253.62.1:1"]),
-            (Self::join(&revoked, &[]), &["was revoked", "kayak token create"]),
-            (Self::join(&expired, &[]), &["has expired", "kayak token create"]),
-            (Self::join(&good, &["--controller"]), &["for workers only", "--controller"]),
-            (Self::join(&good, &["--interface", "e2e-none"]), &["e2e-none"]),
-            (
-                Self::join(&good, &["--label", "master=true"]),
-                &["the label `master` makes a node a controller"],
-            ),
-        ];
-        let before = (self.second.ip("route"), self.records());
-        for (arguments, words) in &cases {
-            self.assert_refused(arguments, words);
-        }
-        let _late = self.late_server();
-        self.assert_refused(&join(LATE_SERVER, hash, GUEST), &["s ahead of the cluster's", "NTP"]);
-        assert_eq!((self.second.ip("route"), self.records()), before);
-    }
-
-    /// Joins, which must fail and leave nothing on the second machine.
-    fn assert_refused(&self, arguments: &[&str], words: &[&str]) {
-        self.guest.expect(2, arguments, words);
-        let run = std::path::Path::new("/run/kayak/e2e-guest");
-        assert!(!self.guest.directory().exists() && !run.exists(), "{arguments:?}");
-    }
-
-    /// Starts a server with the API server's certificate, whose clock is two minutes behind.
-    fn late_server(&self) -> Running {
-        let directory = empty_directory("late-server");
-        let mut date = Command::new("date");
-        date.args(["-u", "--date=-120 seconds", "+%a, %d %b %Y %H:%M:%S GMT"]);
-        let response = format!(
-            "HTTP/1.1 200 OK\r\nDate: {}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n",
-            succeed(date.env("LC_ALL", "C")).trim()
-        );
-        std::fs::write(directory.join("version"), response).unwrap();
-        let tls = self.cluster.assets().join("tls");
-        let mut server = self.first.command("openssl");
-        server.args(["s_server", "-quiet", "-HTTP", "-accept", LATE_SERVER]).current_dir(directory);
-        server
-            .arg("-cert")
-            .arg(tls.join("kube-apiserver.crt"))
-            .arg("-key")
-            .arg(tls.join("kube-apiserver.key"));
-        server.arg("-cert_chain").arg(tls.join("ca.crt")).stdout(Stdio::null()).stderr(Stdio::null());
-        let server = Running(server.spawn().unwrap());
-        eventually("the late server", || {
-            let address: std::net::SocketAddr = LATE_SERVER.parse().unwrap();
-            if self.second.run(|| scan::accepts(address)) { Ok(()) } else { Err("it does not listen".into()) }
-        });
-        server
     }
 
     /// kubectl on the second machine, without credentials.

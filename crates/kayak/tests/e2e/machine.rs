@@ -125,17 +125,10 @@ impl Machine {
 
     /// Creates a new network namespace: a machine forgets its links and firewall rules when it is off.
     fn connect(&self) -> Netns {
-        let own = Netns::new();
-        if let Some((lan, address)) = &self.lan {
-            let (name, number) = (&self.name, address.rsplit('.').next().unwrap());
-            // Fails unless the link of the last boot is still there.
-            let _ = lan.command("ip").args(["link", "delete", name]).output();
-            let peer = format!("peer name eth0 address 02:00:00:00:00:{number} netns {}", own.path());
-            lan.ip(&format!("link add name {name} master lan up type veth {peer}"));
-            own.ip(&format!("address add {address}/24 dev eth0"));
-            own.ip("link set dev eth0 up");
-        }
-        own
+        let Some((lan, address)) = &self.lan else { return Netns::new() };
+        // Fails unless the link of the last boot is still there.
+        let _ = lan.command("ip").args(["link", "delete", &self.name]).output();
+        lan.attach(&self.name, address)
     }
 
     fn config(&self, network: &Netns) -> Value {

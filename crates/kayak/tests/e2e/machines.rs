@@ -16,6 +16,7 @@ use crate::cluster::{Cluster, Running, eventually, expect, succeed};
 use crate::machine::Machine;
 use crate::measure::{assert_within, is_soak, record};
 use crate::netns::Netns;
+use crate::takeover::Host;
 use crate::{terraform, upgrade, web};
 
 const NAME: &str = "e2e-machines";
@@ -120,6 +121,39 @@ pub fn laptop_manages_three_machines_that_lose_power() {
         assert_nothing_is_left(machine);
         assert_eq!(machine.files(), before, "{}", machine.name);
     }
+}
+
+pub fn machines_on_their_own_network_let_others_join() {
+    let lan = Lan::new();
+    let mut all = [("attic", 10), ("shed", 11)].map(|(name, number)| lan.machine(name, number));
+    all.iter_mut().for_each(boot_with_bundle);
+    let config =
+        config(&[ATTIC, "name: shed, connect: 'ssh://anna@192.0.2.11', workers: 1, interface: eth1"]);
+    let config = config.replace("publish: [eth0] }", "mode: host, interface: eth0 }\njoin: true");
+    let cluster = lan.cluster(NAME, "state", &config);
+    cluster.expect(
+        2,
+        &["up", "--config", cluster.config()],
+        &["shed: the interface `eth1`", "`interface: eth0`"],
+    );
+    all[1].netns().ip("link set dev eth0 name eth1");
+    cluster.up();
+    cluster.assert_up_changes_nothing();
+
+    let guest = Host::new(&lan.netns, "guest", &address(12), 45);
+    guest.join_as_controller(&cluster);
+    let nodes = ["controller-0", "worker-0", "guest"];
+    web::start_on_nodes(&cluster, &nodes);
+    web::assert_all_found_by_name(&cluster, &nodes);
+    cluster.write_config(&format!("{config}kubelet: {{ config: {{ maxPods: 60 }} }}\n"));
+    cluster.up();
+    cluster.wait_for(&["get", "nodes", "-o", "jsonpath={.items[*].status.capacity.pods}"], |it| {
+        it == "60 60 60"
+    });
+    cluster.kayak(&["node", "remove", "guest", "--yes"]);
+    wait_until_healthy(&cluster);
+    drop((guest, cluster));
+    all.iter().for_each(assert_nothing_is_left);
 }
 
 /// Leaves what an interrupted transfer does. Returns how many megabytes are missing.
@@ -296,6 +330,11 @@ pub fn commands_treat_the_nodes_of_all_machines_alike() {
     cluster.kayak(&["resume"]);
     cluster.kayak(&["certs", "rotate-ca", "--now"]);
 
+    cluster.write_config(&cluster.read_config().replace("egress: false", "egress: false, tunnelPort: 8474"));
+    cluster.up();
+    assert!(all[0].netns().ip("-details link show type vxlan").contains("dstport 8474"));
+    wait_until_healthy(&cluster);
+
     let newer = upgrade::rebuilt_kayak();
     expect(0, &mut cluster.command_of(&newer, &["upgrade"]), &[]);
     expect(0, &mut cluster.command_of(&newer, &["upgrade", "undo", "--yes"]), &[]);
@@ -312,7 +351,7 @@ pub fn commands_treat_the_nodes_of_all_machines_alike() {
 
     // Two machines are lost, and with them etcd's majority.
     all[..2].iter_mut().for_each(Machine::cut_power);
-    cluster.write_config(&config(&[BARN]));
+    cluster.write_config(&config(&[BARN]).replace("egress: false", "egress: false, tunnelPort: 8474"));
     cluster.kayak(&["up", "--config", cluster.config(), "--until", "assets"]);
     cluster.kayak(&["recover", "--yes", "--lost", "controller-0,controller-1"]);
     cluster.kubectl(&["get", "configmap", "saved"]);
@@ -327,6 +366,12 @@ pub fn commands_treat_the_nodes_of_all_machines_alike() {
         "`up` of four nodes: {remote:.1?} on three machines with the bundle, {:.1?} locally",
         start.elapsed()
     ));
+    local.write_config(&format!("{}driver: docker\n", local.read_config()));
+    local.expect(
+        2,
+        &["up", "--config", local.config()],
+        &["cannot move to `machines` or to another `driver`"],
+    );
 }
 
 pub fn terraform_example_manages_three_machines() {

@@ -39,6 +39,7 @@ mod pod_network;
 mod power_loss;
 mod preflight;
 mod processes;
+mod promotion;
 mod recovery;
 mod registries;
 mod repairs;
@@ -47,6 +48,7 @@ mod settings;
 mod six_nodes;
 mod stage;
 mod status;
+mod takeover;
 mod terraform;
 mod upgrade;
 mod virtual_address;
@@ -191,6 +193,12 @@ const OWN_CLUSTER_SOAK: Scenarios<fn()> = scenarios![
     joining::joined_controller_restarts_is_demoted_and_removed_when_dead,
     // `tests/simulator/recovery.rs`, and `kayak-core/tests/planning/recovery.rs`.
     joining::cluster_continues_without_a_lost_controller_that_had_joined,
+    // `kayak-core/src/join/takeover.rs` renders the successor's cluster, and says which machine manages it.
+    takeover::controllers_take_over_from_a_lost_first_machine,
+    // `tests/simulator` moves one node.
+    takeover::controllers_that_joined_move_to_other_addresses,
+    // `joining::machine_joins_…` promotes a node in the same way, and the planner's tests have a promoted worker.
+    promotion::workers_are_controllers_while_they_have_the_label,
     // `joining` and `host_network` have both families, the latter with IPv6 first.
     ip_families::dual_stack_cluster_works_with_host_gw,
     ip_families::ipv6_can_be_the_primary_family,
@@ -246,6 +254,7 @@ const APPLICATIONS_SOAK: Scenarios<stage::OnCluster> = scenarios![
 const MACHINES_SOAK: Scenarios<fn()> = scenarios![
     machines::logins_work_as_with_ssh,
     machines::each_machine_is_replaced_by_an_empty_one,
+    machines::machines_on_their_own_network_let_others_join,
     machines::commands_treat_the_nodes_of_all_machines_alike,
     machines::terraform_example_manages_three_machines,
     machines::docker::docker_and_ssh_machines_form_one_cluster,

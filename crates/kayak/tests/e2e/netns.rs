@@ -60,6 +60,17 @@ impl Netns {
         }
     }
 
+    /// Returns a new namespace whose `eth0` is attached to this one's bridge `lan`, with an address in a /24. `port` is the
+    /// name of the link here.
+    pub fn attach(&self, port: &str, address: &str) -> Self {
+        let (other, number) = (Self::new(), address.rsplit('.').next().unwrap());
+        let peer = format!("peer name eth0 address 02:00:00:00:00:{number} netns {}", other.path());
+        self.ip(&format!("link add name {port} master lan up type veth {peer}"));
+        other.ip(&format!("address add {address}/24 dev eth0"));
+        other.ip("link set dev eth0 up");
+        other
+    }
+
     /// Moves the current thread into the namespace.
     pub fn enter(&self) {
         move_into_link_name_space(self.0.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();

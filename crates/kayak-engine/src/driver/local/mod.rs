@@ -146,7 +146,8 @@ impl Local {
         opened.write(path, &file.content).map_err(LocalError::write(&directory.join(path)))
     }
 
-    fn get_file(&self, node: &NodeId, path: &Utf8Path) -> Result<Option<Vec<u8>>, LocalError> {
+    /// [`Driver::get`] for callers that are not asynchronous.
+    pub fn get_file(&self, node: &NodeId, path: &Utf8Path) -> Result<Option<Vec<u8>>, LocalError> {
         let (directory, within, path) = self.persistent(node, path)?;
         let opened = disk::present(files::Directory::open(&directory, within));
         match opened.map_err(LocalError::read(&directory))? {

@@ -27,8 +27,8 @@ struct Target {
 impl Machines {
     /// Makes the clients of [`api`] reach the API servers. An unreachable controller is replaced by another one.
     pub(super) fn forward_api(&self, config: &Config) -> Result<(), Cause> {
-        let names = self.configured().flat_map(|(_, machine)| &machine.nodes);
-        let nodes: Vec<_> = names.filter_map(|name| Node::named(name, config.network.nodes)).collect();
+        let nodes: Vec<_> =
+            self.configured().flat_map(|(_, it)| it.resolved_nodes(&config.network)).collect();
         let controllers: Vec<_> = nodes.iter().filter(|node| node.role == Role::Controller).collect();
         for (at, node) in controllers.iter().enumerate() {
             let mut preferred = controllers.clone();

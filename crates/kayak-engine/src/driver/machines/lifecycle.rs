@@ -149,9 +149,16 @@ impl Machines {
     /// Returns a machine's view of the cluster's network.
     pub(super) fn spec_for(&self, cluster: &ClusterSpec, machine: &Placement) -> ClusterSpec {
         let mut spec = cluster.clone();
-        if let ClusterNetwork::Bridge { range, gateway, second } = &mut spec.network {
-            *gateway = machine.gateway(*range);
-            *second = second.map(|(range, _)| (range, machine.gateway(range)));
+        match &mut spec.network {
+            ClusterNetwork::Bridge { range, gateway, second } => {
+                *gateway = machine.gateway(*range);
+                *second = second.map(|(range, _)| (range, machine.gateway(range)));
+            }
+            ClusterNetwork::Host(host) => {
+                let interface = self.config.as_ref().and_then(|config| config.interface(Some(&machine.name)));
+                host.interface = interface.unwrap_or_else(|| host.interface.clone());
+                host.address = machine.address.unwrap_or(host.address);
+            }
         }
         let others = self.remaining().filter(|other| other.name() != machine.name);
         let mut peers: Vec<_> = others.filter_map(|other| other.placement.address).collect();
@@ -222,7 +229,8 @@ impl Machines {
 
     pub(super) async fn prepare_all(&self, cluster: &ClusterSpec) -> Result<(), Cause> {
         // One that is no longer configured must accept new machines as long as it has a member of etcd.
-        let machines = self.present().filter(|it| it.configured.is_some() || it.connection.is_open());
+        let accepts_others = |it: &Machine| cluster.tunnel.is_some() && it.connection.is_open();
+        let machines = self.present().filter(|it| it.configured.is_some() || accepts_others(it));
         let prepare = async |machine: &Machine| {
             if machine.configured.is_none() && !machine.runs_nodes(&self.cluster).await? {
                 return Ok(());

@@ -32,7 +32,7 @@ use kayak_core::chain::chain;
 use kayak_core::cluster::{Cluster, MachineFacts, Placement};
 use kayak_core::config::Config;
 use kayak_core::plan::ContainerState;
-use kayak_core::preflight::{Capacity, Finding, not_seen};
+use kayak_core::preflight::{CLUSTER_ALIVE, Capacity, Finding, not_seen};
 use serde::de::DeserializeOwned;
 
 use self::connection::Connection;
@@ -225,6 +225,8 @@ impl Driver for Machines {
                 .collect::<Vec<_>>())
         };
         let mut found = try_join_all(self.configured().map(inspect).collect::<Vec<_>>()).await?.concat();
+        // A machine with a new disk joins the cluster of the record.
+        found.retain(|finding| finding.name != CLUSTER_ALIVE || self.record().revision == 0);
         found.sort_by_key(|finding| finding.severity);
         Ok(found)
     }

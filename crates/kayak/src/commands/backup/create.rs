@@ -13,7 +13,7 @@ use crate::context::{Context, block_on};
 use crate::error::CommandError;
 use crate::etcd;
 use crate::report::{self, Progress};
-use crate::session::running_cluster;
+use crate::session::{require_own, running_cluster};
 use crate::status_text::megabytes;
 
 const BUFFER: usize = 64 << 10;
@@ -55,14 +55,17 @@ impl CreateArgs {
 
 pub fn run(cx: &Context, args: &CreateArgs) -> Result<(), CommandError> {
     let name = running_cluster(cx)?;
-    let cluster = asset_dir::read(&cx.dirs.assets(&name))?.cluster;
+    // A backup names the configured nodes, which a machine that joined does not know.
+    require_own(cx, &name)?;
+    let assets = cx.dirs.assets(&name);
+    let cluster = asset_dir::read(&assets)?.cluster;
     let destination = args.destination.clone().or_else(|| cluster.config.backup.destination());
     let store = args.s3.store(cx, destination.as_deref().unwrap_or("."))?;
     if store.is_one_file() && args.keep.is_some() {
         return Err(CommandError::usage("`--keep` needs a directory or a bucket, not one file"));
     }
     let recipients = args.recipients(&cluster.config.backup.recipients)?;
-    let keys = asset_dir::read_keys(&cx.dirs.assets(&name))?;
+    let keys = asset_dir::read_keys(&assets)?;
     let kind = if args.with_volumes { Kind::WithVolumes } else { Kind::Manual };
     let backup = Backup::new(Origin::of(&cluster), kind, &keys, keys.given_files())?;
     block_on(async {

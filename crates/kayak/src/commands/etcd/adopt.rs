@@ -10,7 +10,7 @@ use crate::context::{Context, block_on};
 use crate::error::CommandError;
 use crate::etcd;
 use crate::report::{self, Progress};
-use crate::session::{confirm, running_cluster};
+use crate::session::{confirm, require_own, running_cluster};
 
 /// Import all keys of another etcd, such as the objects of a former cluster
 ///
@@ -61,6 +61,7 @@ impl AdoptArgs {
 
 pub fn run(cx: &Context, args: &AdoptArgs) -> Result<(), CommandError> {
     let name = running_cluster(cx)?;
+    require_own(cx, &name)?;
     let (_lock, progress) = (cx.lock(&name)?, Progress::new(cx.output));
     let adopted = block_on(async {
         let (cluster, members) = (cx.open(&name).await?, etcd::members(cx, &name).await?);

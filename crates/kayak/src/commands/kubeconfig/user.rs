@@ -68,7 +68,7 @@ pub fn run(
     entry: Entry,
     args: &UserArgs,
 ) -> Result<ExitCode, CommandError> {
-    let directory = cx.dirs.assets(cluster);
+    let directory = cx.admin_assets(cluster)?;
     let user = User {
         name: args.name.clone().unwrap_or_default(),
         groups: args.groups.clone(),

@@ -12,7 +12,7 @@ use crate::configuration::Configuration;
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
 use crate::report;
-use crate::session::{apply, confirm, require_own};
+use crate::session::{apply, confirm, require_keys, require_own};
 
 #[derive(Args)]
 pub struct AddArgs {
@@ -63,7 +63,7 @@ pub fn add(cx: &Context, args: &AddArgs) -> Result<ExitCode, CommandError> {
 
 pub fn remove(cx: &Context, args: &RemoveArgs) -> Result<ExitCode, CommandError> {
     let name = cx.cluster_name()?;
-    require_own(cx, &name)?;
+    require_keys(cx, &name)?;
     let existing = nodes(cx, &name)?;
     let list = args.nodes.join(", ");
     let (joined, own) = remote::partition(cx, &name, &args.nodes, &existing)?;
@@ -79,6 +79,7 @@ pub fn remove(cx: &Context, args: &RemoveArgs) -> Result<ExitCode, CommandError>
         remote::remove(cx, &name, &joined, args.run.timeout())?;
         return Ok(ExitCode::SUCCESS);
     }
+    require_own(cx, &name)?;
     let counts = counts_without(cx, &args.nodes)?;
     if let Some(unknown) = args.nodes.iter().find(|node| !existing.contains(node)) {
         let existing = existing.join(", ");

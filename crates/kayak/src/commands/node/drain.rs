@@ -14,7 +14,7 @@ pub fn run(cx: &Context, node: &str, timeout: u64) -> Result<ExitCode, CommandEr
     cx.require_running(&name)?;
     let progress = Progress::new(cx.output);
     block_on(async {
-        let cluster = cx.open(&name).await?;
+        let cluster = cx.open_as_admin(&name).await?;
         let mut nodes = cluster.driver.nodes(&name).await?;
         if !nodes.iter().any(|name| name == node) {
             nodes = remote::nodes(cluster.client(), &cluster.assets.cluster).await?;

@@ -16,7 +16,7 @@ pub fn partition(
     named: &[String],
     own: &[String],
 ) -> Result<(Vec<String>, Vec<String>), CommandError> {
-    let assets = asset_dir::read(&cx.dirs.assets(cluster))?;
+    let assets = asset_dir::read(&cx.admin_assets(cluster)?)?;
     if !assets.cluster.config.join || named.iter().all(|node| own.contains(node)) {
         return Ok((Vec::new(), named.to_vec()));
     }
@@ -32,7 +32,13 @@ pub fn remove(cx: &Context, name: &str, nodes: &[String], timeout: Duration) -> 
     let _lock = cx.lock(name)?;
     let progress = Progress::new(cx.output);
     let removed = block_on(async {
-        let cluster = cx.open(name).await?;
+        let cluster = cx.open_as_admin(name).await?;
+        // Its machine would not stop being a controller, and no other one would manage the cluster.
+        if let Some(first) = remote::managers(&cluster).await?.into_iter().find(|first| nodes.contains(first))
+        {
+            return Err(CommandError::usage(format!("the cluster is managed on the machine of `{first}`"))
+                .hint("`kayak admin take-over` removes it, and lets this machine manage the cluster; nothing was changed"));
+        }
         let report = |event| progress.event(&event);
         let mut removed = Vec::new();
         for node in nodes {

@@ -100,10 +100,10 @@ pub fn worker_is_added_drained_and_removed_when_dead(cluster: &Cluster) {
 
     cluster.cut_power(&[NEW]);
     record(&format!("the dead node was removed after {:.1?}", remove(cluster, NEW)));
-    // Only the last nodes of a role can be removed, and no label makes a controller of a configured worker.
+    // Only the last nodes of a role can be removed, and no label makes a controller of a worker without `mayControl`.
     cluster.expect(2, &["node", "remove", "worker-0", "--yes"], &[]);
     let label = cluster.try_kubectl(&["label", "node", "worker-0", "node-role.kubernetes.io/control-plane="]);
-    assert!(String::from_utf8_lossy(&label.stderr).contains("kayak up --controllers"), "{label:?}");
+    assert!(String::from_utf8_lossy(&label.stderr).contains("`mayControl: true`"), "{label:?}");
 }
 
 /// Sets how many guests must be available, and waits until evictions follow that.
