@@ -9,7 +9,7 @@ use kayak_core::pki::is_root;
 use kayak_engine::{asset_dir, keystore};
 use time::{Duration, OffsetDateTime};
 
-use crate::cluster::{Cluster, FIRST, empty_directory, eventually, expect, show, succeed};
+use crate::cluster::{Cluster, empty_directory, eventually, expect, show, succeed};
 use crate::writer::without_failed_requests;
 
 pub fn renewed_certificates_are_used_without_restarts(cluster: &Cluster) {
@@ -38,11 +38,13 @@ pub fn cluster_resumes_after_its_certificates_expired(cluster: &Cluster) {
     let long_ago = OffsetDateTime::now_utc() - Duration::days(760);
     keystore::renew(&mut assets, &ids.collect::<BTreeSet<_>>(), long_ago).unwrap();
     asset_dir::write(&directory, &assets).unwrap();
-    for (path, content) in assets.node_files(FIRST) {
-        let path = path.replacen("/etc/kubernetes/", "etc-kubernetes/", 1);
-        let path = cluster.directory().join("nodes").join(FIRST).join(path.trim_start_matches('/'));
-        if let Content::File(text) = content {
-            std::fs::write(path, text).unwrap();
+    for node in &assets.cluster.nodes {
+        for (path, content) in assets.node_files(&node.name) {
+            let path = path.replacen("/etc/kubernetes/", "etc-kubernetes/", 1);
+            let path = cluster.directory().join("nodes").join(&node.name).join(path.trim_start_matches('/'));
+            if let Content::File(text) = content {
+                std::fs::write(path, text).unwrap();
+            }
         }
     }
     let list = show(&cluster.command(&["certs"]).output().unwrap());
@@ -51,7 +53,7 @@ pub fn cluster_resumes_after_its_certificates_expired(cluster: &Cluster) {
         "{list}"
     );
     cluster.kayak(&["resume"]);
-    cluster.kubectl(&["wait", "--for=condition=Ready", "node", FIRST, "--timeout=60s"]);
+    cluster.kubectl(&["wait", "--for=condition=Ready", "node", "--all", "--timeout=60s"]);
     cluster.assert_plan_is_empty();
 }
 

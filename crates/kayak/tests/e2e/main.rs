@@ -166,6 +166,8 @@ const ONE_NODE_SOAK: Scenarios<stage::OnCluster> = scenarios![
     checkpoints::marked_pods_run_without_an_api_and_cluster_recovers,
     // `control_plane::clients_lose_no_request_while_etcd_gets_a_new_flag` restarts the member in the same way.
     upgrade::etcd_gets_a_new_image_without_a_lost_request,
+    // The scenarios of `make soak PART=upgrades` rehearse without a finding.
+    upgrade::rehearsal_reports_what_the_api_server_cannot_read,
     // `status::hung_api_is_reported_and_node_commands_work_without_it`, and unit tests in `kayak-engine/src/status`.
     status::status_answers_although_a_node_hangs,
     // Unit tests in `kayak-engine/src/webhooks.rs`.
@@ -233,6 +235,10 @@ const SIX_NODES_SOAK: Scenarios<stage::OnCluster> = scenarios![
     control_plane::clients_lose_no_request_while_etcd_gets_a_new_flag,
     // `kayak-engine/src/keystore/tests.rs` interrupts the rotation at every file.
     certificates::old_credentials_are_refused_after_all_keys_were_replaced,
+    // The same on one node.
+    certificates::cluster_resumes_after_its_certificates_expired,
+    // `upgrade::interrupted_upgrade_…` on one node, and `six_nodes::nodes::worker_is_added_…` for disruption budgets.
+    upgrade::killed_upgrade_continues_within_disruption_budgets,
     // `tests/simulator` moves one node.
     six_nodes::settings::all_nodes_get_new_addresses,
 ];
@@ -274,6 +280,8 @@ const UPGRADES_SOAK: Scenarios<fn()> = scenarios![
     upgrade::one_node_gets_each_minor_version_and_returns,
     // The planner's tests have several nodes, and `tests/simulator` interrupts upgrades.
     upgrade::controllers_get_each_minor_version_and_return,
+    // `kayak-core/src/join/mod.rs` renders the member's manifest.
+    upgrade::controller_that_joined_gets_a_new_image_of_etcd,
 ];
 
 /// Ordered by cost, so that most errors are found early.

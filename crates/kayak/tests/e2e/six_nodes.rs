@@ -34,7 +34,7 @@ pub fn bring_up() -> Cluster {
     cluster
 }
 
-fn nodes() -> Vec<&'static str> {
+pub fn nodes() -> Vec<&'static str> {
     CONTROLLERS.into_iter().chain(WORKERS).collect()
 }
 

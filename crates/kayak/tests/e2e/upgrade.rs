@@ -1,18 +1,22 @@
 //! Upgrades, and the way back.
 
+use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::process::Stdio;
 use std::time::Duration;
 
 use serde_json::json;
 
 use crate::client::{Client, Poller};
-use crate::cluster::{Cluster, FIRST, eventually, expect, scratch, succeed};
+use crate::cluster::{Cluster, FIRST, Running, eventually, expect, scratch, succeed};
 use crate::measure::record;
 use crate::pivot::poll_in_pod;
+use crate::processes::KUBELET;
 use crate::status::wait_until_healthy;
-use crate::web;
+use crate::takeover::{self, Host};
 use crate::writer::without_failed_requests;
+use crate::{six_nodes, web};
 
 /// Copies kayak with another description of a component, which takes no compiler and no linker. `byte` follows `before`.
 fn patched_kayak(before: &str, byte: u8) -> String {
@@ -27,6 +31,35 @@ fn patched_kayak(before: &str, byte: u8) -> String {
 }
 
 /// The image differs in its entry point, which pods do not use.
+fn kayak_with_other_etcd() -> String {
+    patched_kayak("entrypoint: [/usr/local/bin/etc", b'D')
+}
+
+pub fn controller_that_joined_gets_a_new_image_of_etcd() {
+    let lan = takeover::lan();
+    let [first, attic] =
+        [(FIRST, "192.0.2.11"), ("attic", "192.0.2.12")].map(|(node, at)| Host::new(&lan, node, at, 46));
+    first.cluster.up();
+    attic.join_as_controller(&first.cluster);
+    let image = |node| {
+        first
+            .cluster
+            .wait_for(&["-n", "kube-system", "get", "pod", node, "-o", "jsonpath={..imageID}"], |it| {
+                !it.is_empty()
+            })
+    };
+    for kayak in [kayak_with_other_etcd().as_str(), env!("CARGO_BIN_EXE_kayak")] {
+        let before = image("etcd-attic");
+        succeed(&mut first.cluster.command_of(kayak, &["bundle", "build"]));
+        first.cluster.up();
+        eventually("the same new image on both", || match ["etcd-attic", "etcd-controller-0"].map(image) {
+            [one, other] if one == other && one != before => Ok(()),
+            both => Err(format!("{both:?}")),
+        });
+        wait_until_healthy(&first.cluster);
+    }
+}
+
 pub fn etcd_gets_a_new_image_without_a_lost_request(cluster: &Cluster) {
     let images = || {
         cluster.kube_system(&[
@@ -38,7 +71,7 @@ pub fn etcd_gets_a_new_image_without_a_lost_request(cluster: &Cluster) {
             "jsonpath={..imageID}",
         ])
     };
-    let newer = patched_kayak("entrypoint: [/usr/local/bin/etc", b'D');
+    let newer = kayak_with_other_etcd();
     for (change, kayak) in [("new-etcd", newer.as_str()), ("former-etcd", env!("CARGO_BIN_EXE_kayak"))] {
         let before = images();
         succeed(&mut cluster.command_of(kayak, &["bundle", "build"]));
@@ -63,8 +96,7 @@ fn write_program(name: &str, program: &[u8]) -> String {
 }
 
 pub fn interrupted_upgrade_continues_and_is_undone_without_a_lost_request(cluster: &Cluster) {
-    // The version of the smallest image.
-    let newer = patched_kayak("nowhere else.\nversion: v1.0.", b'1');
+    let newer = kayak_with_newer_pause();
     let upgrade = |arguments: &[&str]| cluster.command_of(&newer, &[&["upgrade"], arguments].concat());
     let sandbox =
         || cluster.script(FIRST, "grep -o 'pause:v1.0.[01]' /etc/kubernetes/containerd/config.toml | uniq");
@@ -73,11 +105,8 @@ pub fn interrupted_upgrade_continues_and_is_undone_without_a_lost_request(cluste
 
     let request = "GET /api/v1/namespaces?watch=1&fieldSelector=metadata.name%3Dupgraded";
     let mut watch = Client::new(cluster).send(&cluster.api(), request, "", Duration::from_secs(10)).unwrap();
-    let kubelet = cluster.process(FIRST, "/usr/local/bin/kubelet");
-    give_older_kubelet(cluster, FIRST);
-    let record = cluster.directory().join("nodes").join(FIRST).join("local.json");
-    std::fs::write(&record, std::fs::read_to_string(&record).unwrap().replace("/node:v1.", "/node:v0."))
-        .unwrap();
+    let kubelet = cluster.process(FIRST, KUBELET);
+    give_older_image(cluster, FIRST);
 
     expect(
         0,
@@ -89,7 +118,7 @@ pub fn interrupted_upgrade_continues_and_is_undone_without_a_lost_request(cluste
     succeed(&mut upgrade(&["--output", "json"]));
     assert_eq!(sandbox().trim(), "pause:v1.0.1");
     assert_agent_is(cluster, FIRST, &newer);
-    assert_ne!(cluster.process(FIRST, "/usr/local/bin/kubelet"), kubelet);
+    assert_ne!(cluster.process(FIRST, KUBELET), kubelet);
     assert_is_snapshot(&cluster.directory().join("previous/etcd.db"));
     succeed(&mut upgrade(&["undo", "--yes", "--output", "json"]));
     assert_eq!(sandbox().trim(), "pause:v1.0.0");
@@ -102,6 +131,65 @@ pub fn interrupted_upgrade_continues_and_is_undone_without_a_lost_request(cluste
     outside.stop().assert_no_failures("the client outside, during an upgrade");
     inside.stop().assert_no_failures("the client in a pod, during an upgrade");
     assert_eq!(cluster.containers_started(), pods, "restarted pods");
+}
+
+/// pause is the smallest image.
+fn kayak_with_newer_pause() -> String {
+    patched_kayak("nowhere else.\nversion: v1.0.", b'1')
+}
+
+/// Needs three controllers and three workers.
+pub fn killed_upgrade_continues_within_disruption_budgets(cluster: &Cluster) {
+    let newer = kayak_with_newer_pause();
+    let upgrade =
+        |flags: &[&str]| cluster.command_of(&newer, &[&["--output=json", "upgrade"], flags].concat());
+    cluster.kubectl(&["create", "deployment", "guarded", "--image=e2e.local/web:docker"]);
+    cluster.kubectl(&["rollout", "status", "deployment/guarded", "--timeout=60s"]);
+    let guarded = &*cluster.kubectl(&["get", "pods", "-l", "app=guarded", "-o", "jsonpath={..nodeName}"]);
+    for node in ["controller-1", guarded] {
+        give_older_image(cluster, node);
+    }
+    let budget = ["create", "poddisruptionbudget", "stays", "--selector=app=guarded", "--min-available=1"];
+    cluster.kubectl(&budget);
+    let kubelet = cluster.process(guarded, KUBELET);
+    without_failed_requests(cluster, "killed-upgrade", || {
+        for step in ["on `controller-0`", "drain", "programs of `controller-1`", "programs of `controller-2`"]
+        {
+            let mut run = Running(upgrade(&[]).stdout(Stdio::piped()).spawn().unwrap());
+            let events = BufReader::new(run.0.stdout.take().unwrap()).lines().map(Result::unwrap);
+            let mut steps = events.filter(|event| event.contains("step-started"));
+            assert!(steps.any(|event| event.contains(step)), "no step `{step}`: {:?}", run.0.wait());
+        }
+        expect(1, &mut upgrade(&["--timeout=30"]), &["disruption budget stays needs 1"]);
+        assert_eq!(cluster.process(guarded, KUBELET), kubelet);
+        cluster.kubectl(&["delete", "poddisruptionbudget", "stays"]);
+        succeed(&mut upgrade(&[]));
+        assert_ne!(cluster.process(guarded, KUBELET), kubelet);
+        for node in six_nodes::nodes() {
+            assert_agent_is(cluster, node, &newer);
+        }
+        succeed(&mut upgrade(&["undo", "--yes"]));
+    });
+    assert_eq!(cluster.kubectl(&["get", "nodes", "-o", "jsonpath={..unschedulable}"]), "");
+    cluster.kubectl(&["delete", "deployment", "guarded"]);
+    cluster.assert_plan_is_empty();
+}
+
+pub fn rehearsal_reports_what_the_api_server_cannot_read(cluster: &Cluster) {
+    let key = "/registry/podtemplates/default/unreadable";
+    cluster.expect(0, &["upgrade", "rehearse"], &["reads all"]);
+    cluster.kayak(&["etcd", "ctl", "put", key, r#"{"apiVersion":"v0","kind":"PodTemplate"}"#]);
+    cluster.expect(1, &["upgrade", "rehearse"], &["does not read", "podtemplates"]);
+    cluster.kayak(&["etcd", "ctl", "del", key]);
+    wait_until_healthy(cluster);
+}
+
+/// Makes a node look as if an earlier version had created it.
+fn give_older_image(cluster: &Cluster, node: &str) {
+    give_older_kubelet(cluster, node);
+    let record = cluster.directory().join("nodes").join(node).join("local.json");
+    std::fs::write(&record, std::fs::read_to_string(&record).unwrap().replace("/node:v1.", "/node:v0."))
+        .unwrap();
 }
 
 /// Makes the kubelet's program differ from that of the bundle.
