@@ -97,7 +97,13 @@ fn label_of(object: &str, label: &ControllerLabel) -> String {
 
 /// The policies of every cluster, apart from those of components.
 pub(crate) fn everywhere(cluster: &Cluster) -> Vec<Object> {
-    let of_nodes = [label(cluster), certificate_requests(), kubelets::pod_ranges(), kubelets::static_pods()];
+    let of_nodes = [
+        label(cluster),
+        certificate_requests(),
+        kubelets::pod_ranges(),
+        kubelets::applied_fields(),
+        kubelets::static_pods(),
+    ];
     let of_pods = [priority::system_priorities(cluster), system_pods::limits()];
     let rules = of_nodes.into_iter().chain(workers(cluster)).chain(of_pods).chain(network_policies(cluster));
     rules.flat_map(Rule::objects).collect()

@@ -25,21 +25,22 @@ use crate::{component, format};
 /// the asset directory.
 pub const PKI: &str = "pki";
 /// The directories of the files, below [`crate::paths::SECRETS_DIR`].
-pub const DIRECTORIES: [&str; 6] =
-    [PKI, "cluster", KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_SCHEDULER, METRICS_SERVER];
+pub const DIRECTORIES: [&str; 5] =
+    [PKI, KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_SCHEDULER, METRICS_SERVER];
 
-/// The [`ClusterCopy`]. Agents of earlier versions do not read its directory, so it does not change their digest after
-/// `kayak upgrade undo`.
-pub const CLUSTER_COPY: &str = "cluster/copy.json";
-/// The file with the names in the shared certificates: it changes the digest when they change.
-const NAMES: &str = "names";
+/// The file in [`PKI`] with the names in the shared certificates: it changes the digest when they change.
+///
+/// If nodes can be promoted, it is a [`ClusterCopy`] with these names. Another file would make agents of earlier versions refuse
+/// all of them, and would stay after `kayak upgrade undo`.
+pub const NAMES: &str = "names";
 
 /// Content by path below [`crate::paths::SECRETS_DIR`].
 pub type SharedSecrets = BTreeMap<String, Secret>;
 
 pub fn render(cluster: &Cluster, keys: &KeyStore) -> Result<SharedSecrets, MissingKey> {
     let mut pki = keys.root_files()?;
-    pki.insert(NAMES.into(), Secret::new(names(cluster)));
+    let copy = || format::write(&ClusterCopy::of(cluster, keys, names(cluster))).unwrap_or_default();
+    pki.insert(NAMES.into(), Secret::new(if cluster.promotes_nodes() { copy() } else { names(cluster) }));
     // Also without backups, to replace a former schedule. Structs of strings and numbers always serialize.
     let schedule = Schedule::of(cluster, keys).and_then(|schedule| format::write(&schedule).ok());
     pki.insert("backup.json".into(), Secret::new(schedule.unwrap_or_default()));
@@ -49,8 +50,7 @@ pub fn render(cluster: &Cluster, keys: &KeyStore) -> Result<SharedSecrets, Missi
     let files = directories.flat_map(|(directory, files)| {
         files.into_iter().map(move |(name, content)| (format!("{directory}/{name}"), content))
     });
-    let copy = || format::write(&ClusterCopy::of(cluster, keys)).unwrap_or_default();
-    Ok(files.chain(cluster.promotes_nodes().then(|| (CLUSTER_COPY.into(), Secret::new(copy())))).collect())
+    Ok(files.collect())
 }
 
 fn names(cluster: &Cluster) -> String {

@@ -5,10 +5,12 @@ use std::time::Duration;
 use camino::{Utf8Path, Utf8PathBuf};
 use futures::StreamExt as _;
 use kayak_core::assets::Content;
+use kayak_core::cluster::Node;
 use kayak_core::config::{Config, RefusedChange};
+use kayak_core::format;
 use kayak_core::names::ETCD;
-use kayak_core::node::{Member, MemberStatus};
-use kayak_core::paths::{CA_FILE, CLUSTER_CONFIG, MANIFEST_DIR, SECRETS_DIR};
+use kayak_core::node::{Member, MemberStatus, NodeConfig};
+use kayak_core::paths::{CA_FILE, CLUSTER_CONFIG, MANIFEST_DIR, NODE_CONFIG, SECRETS_DIR};
 use kayak_core::plan::{Check, ContainerState, Observed};
 
 use crate::cluster::ClusterHandle;
@@ -32,7 +34,9 @@ pub enum SettingError {
     /// No certificate would be valid for the other half of the cluster.
     #[error("`{0}` is not the CA that the cluster was created with")]
     OtherCa(&'static str),
-    #[error("`{0}` is a controller by its label, so it cannot lose `mayControl`")]
+    #[error(
+        "`{0}` is a controller by its label, so it can neither lose `mayControl` nor get another address"
+    )]
     Promoted(String),
     #[error("failed to read the cluster's present configuration")]
     Node(#[source] DriverError),
@@ -53,8 +57,8 @@ pub(crate) async fn check(cluster: &ClusterHandle, seen: &Observed) -> Result<()
     let cas =
         [("pki.kubernetesCa", CA_FILE.to_owned()), ("pki.etcdCa", format!("{SECRETS_DIR}/{ETCD}/ca.crt"))];
     for node in cluster.assets.cluster.controllers() {
-        if cluster.promoted.contains(&node.name) && !cluster.assets.cluster.may_control(node) {
-            return Err(SettingError::Promoted(node.name.clone()));
+        if cluster.promoted.contains(&node.name) {
+            check_promoted(cluster, node).await?;
         }
         let read = async |path: &str| {
             let bytes = cluster.driver.get(&cluster.node_id(&node.name), Utf8Path::new(path)).await;
@@ -92,6 +96,16 @@ pub(crate) async fn check(cluster: &ClusterHandle, seen: &Observed) -> Result<()
                 source: Box::new(source),
             })?;
         }
+    }
+    Ok(())
+}
+
+/// The agent of a promoted worker changes its etcd member, and needs both the setting and an API for that.
+async fn check_promoted(cluster: &ClusterHandle, node: &Node) -> Result<(), SettingError> {
+    let config = cluster.driver.get(&cluster.node_id(&node.name), NODE_CONFIG.into()).await;
+    let config = config.map_err(SettingError::Node)?.and_then(|json| format::read::<NodeConfig>(&json).ok());
+    if config.is_some_and(|it| it.address != node.address) || !cluster.assets.cluster.may_control(node) {
+        return Err(SettingError::Promoted(node.name.clone()));
     }
     Ok(())
 }

@@ -8,12 +8,11 @@ use kayak_core::assets::{Assets, Content};
 use kayak_core::cluster::Cluster;
 use kayak_core::format;
 use kayak_core::join::ClusterCopy;
-use kayak_core::join::control::MEMBER_FILE;
-use kayak_core::names::{ETCD, INPUTS};
-use kayak_core::object::short_digest;
+use kayak_core::names::ETCD;
 use kayak_core::paths::{MANIFEST_DIR, SECRETS_DIR};
 use kayak_core::pki::{Authority, KeyStore, Pair, Secret, root_file_names};
-use kayak_core::shared_secrets::{CLUSTER_COPY, PKI};
+use kayak_core::ports::{ETCD_CLIENT_PORT, ETCD_PEER_PORT};
+use kayak_core::shared_secrets::{NAMES, PKI};
 use kayak_engine::driver::{FileContent, NodeFile, NodeId};
 use kayak_engine::{asset_dir, keystore};
 use time::OffsetDateTime;
@@ -38,7 +37,9 @@ impl JoinedController {
         let kept = kept.filter(|cluster| cluster.joined.as_ref().is_some_and(|joined| joined.may_control));
         let Some(cluster) = kept else { return Ok(None) };
         let id = NodeId::new(name, cluster.nodes.first().map_or("", |node| &node.name));
-        let Some(copy) = read_secret(cx, &id, CLUSTER_COPY)? else {
+        // Earlier versions wrote only names into the file.
+        let Some(copy) = read_secret(cx, &id, &format!("{PKI}/{NAMES}"))?.filter(|it| it.starts_with('{'))
+        else {
             // After a demotion.
             if cx.dirs.admin_assets(name).exists() {
                 fs_err::remove_dir_all(cx.dirs.admin_assets(name))?;
@@ -121,10 +122,17 @@ impl JoinedController {
             files.push(file(format!("{SECRETS_DIR}/{ETCD}/{purpose}.crt"), &pair.certificate));
             files.push(file(format!("{SECRETS_DIR}/{ETCD}/{purpose}.key"), pair.key.expose()));
         }
-        let ca = read_secret(cx, &self.id, &format!("{ETCD}/ca.crt"))?.unwrap_or_default();
-        if let Some(Content::File(manifest)) = assets.node_files(&self.id.name).get(MEMBER_FILE) {
-            let manifest = String::from_utf8_lossy(manifest).replace(INPUTS, &short_digest(ca.as_bytes()));
-            files.push(file(format!("{MANIFEST_DIR}/{ETCD}.yaml"), &manifest));
+        // Other changes of the manifest are left to the agent, which waits for its turn.
+        let path = format!("{MANIFEST_DIR}/{ETCD}.yaml");
+        if let Some(manifest) = cx.local_driver().get_file(&self.id, path.as_str().into())? {
+            let mut manifest = String::from_utf8(manifest)?;
+            for (old, new) in self.cluster.nodes.iter().zip(&cluster.nodes) {
+                for port in [ETCD_CLIENT_PORT, ETCD_PEER_PORT] {
+                    manifest =
+                        manifest.replace(&format!("//{}", old.at(port)), &format!("//{}", new.at(port)));
+                }
+            }
+            files.push(file(path, &manifest));
         }
         Ok(files)
     }

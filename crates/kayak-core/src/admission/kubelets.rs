@@ -2,6 +2,7 @@
 
 use super::{Rule, resources};
 use crate::names::{CHECKPOINT_PREFIX, ETCD, TEMPORARY_PREFIX};
+use crate::object::{APPLIED, FIELDS};
 
 fn is_a_node() -> (&'static str, String) {
     ("is-a-node", "'system:nodes' in request.userInfo.?groups.orValue([])".into())
@@ -20,6 +21,23 @@ pub(super) fn pod_ranges() -> Rule<'static> {
         conditions: vec![is_a_node()],
         expression: format!("{} && {}", same("podCIDR", "''"), same("podCIDRs", "[]")),
         message: "'a node may not choose its pod range (`spec.podCIDR`)'".into(),
+        ..Rule::default()
+    }
+}
+
+/// kayak records in annotations which labels and taints it has applied. With forged ones it would remove a node's taints.
+pub(super) fn applied_fields() -> Rule<'static> {
+    let same = |name: &str| {
+        let of =
+            |object: &str| format!("{object}.metadata.?annotations.orValue({{}})[?'{name}'].orValue('')");
+        format!("{} == (oldObject == null ? '' : {})", of("object"), of("oldObject"))
+    };
+    Rule {
+        name: "kayak-applied-fields",
+        requests: vec![resources("", "v1", &["nodes", "nodes/status"], &["CREATE", "UPDATE"])],
+        conditions: vec![is_a_node()],
+        expression: format!("{} && {}", same(APPLIED), same(FIELDS)),
+        message: format!("'a node may not change the annotations `{APPLIED}` and `{FIELDS}`'"),
         ..Rule::default()
     }
 }

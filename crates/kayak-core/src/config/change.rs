@@ -117,7 +117,8 @@ impl Config {
                 Effect::Refused(reason) if !setting.starts_with("pki.") && setting != "driver" => reason,
                 Effect::Restart if setting == "storage.path" && !running.machines.is_empty() => VOLUMES,
                 Effect::Rollout
-                    if setting == "controllerLabel" && self.nodes.iter().any(|it| it.may_control) =>
+                    if setting == "controllerLabel"
+                        && self.nodes.iter().chain(&running.nodes).any(|it| it.may_control) =>
                 {
                     LABEL
                 }

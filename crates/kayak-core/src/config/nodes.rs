@@ -36,7 +36,7 @@ pub struct NodeSettings {
     #[schemars(example = "4Gi")]
     pub memory: Option<Quantity>,
     /// Only for workers: the label of controllers promotes this node to a controller, which has all keys of the cluster.
-    /// Removing the label demotes it.
+    /// Removing the label demotes it. With `network.publish`, a change restarts the node.
     #[serde(default, skip_serializing_if = "super::is_default")]
     #[schemars(example = false)]
     pub may_control: bool,

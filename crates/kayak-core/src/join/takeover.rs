@@ -18,8 +18,10 @@ use crate::pki::KeyStore;
 pub struct ClusterCopy {
     /// The text of `cluster.yaml`.
     configuration: String,
-    /// For example `v1.36.3`.
-    kubernetes_version: String,
+    /// See [`NAMES`](crate::shared_secrets::NAMES).
+    api_names: String,
+    /// Those of Kubernetes and etcd, such as `v1.36.3`.
+    versions: [String; 2],
     /// See [`KeyStore::s3_credentials`].
     pub s3_credentials: Option<String>,
 }
@@ -33,16 +35,17 @@ pub enum CopyError {
     #[error(transparent)]
     Resolve(#[from] ResolveError),
     #[error(
-        "the cluster has Kubernetes {cluster}, and this kayak has {own}: install the cluster's version of kayak"
+        "the cluster has {program} {cluster}, and this kayak has {own}: install the cluster's version of kayak"
     )]
-    Version { cluster: String, own: String },
+    Version { program: &'static str, cluster: String, own: String },
 }
 
 impl ClusterCopy {
-    pub(crate) fn of(cluster: &Cluster, keys: &KeyStore) -> Self {
+    pub(crate) fn of(cluster: &Cluster, keys: &KeyStore, api_names: String) -> Self {
         Self {
             configuration: cluster.source.clone(),
-            kubernetes_version: cluster.images.kubernetes_version.clone(),
+            api_names,
+            versions: versions(&cluster.images),
             s3_credentials: keys.s3_credentials.as_ref().map(|secret| secret.expose().to_owned()),
         }
     }
@@ -54,12 +57,15 @@ impl ClusterCopy {
 
     /// Refuses images with which a takeover would also be an upgrade to another minor version, or a downgrade.
     pub fn check_version(&self, images: &Images) -> Result<(), CopyError> {
-        let (cluster, own) = (self.kubernetes_version.clone(), images.kubernetes_version.clone());
         let patch = |version: &str| version.rsplit('.').next()?.parse::<u32>().ok();
-        if minor(&own) == minor(&cluster) && patch(&own) >= patch(&cluster) {
-            return Ok(());
+        for ((program, cluster), own) in
+            ["Kubernetes", "etcd"].into_iter().zip(&self.versions).zip(versions(images))
+        {
+            if minor(&own) != minor(cluster) || patch(&own) < patch(cluster) {
+                return Err(CopyError::Version { program, cluster: cluster.clone(), own });
+            }
         }
-        Err(CopyError::Version { cluster, own })
+        Ok(())
     }
 
     /// Returns the cluster with the node of a machine that joined as its only configured one, with that machine's own settings.
@@ -81,6 +87,11 @@ impl ClusterCopy {
         let name = joined.nodes.first().map(|node| node.name.as_str()).unwrap_or_default();
         Ok(Cluster::resolve(config, &source, images, &machine)?.with_first_node(name))
     }
+}
+
+fn versions(images: &Images) -> [String; 2] {
+    let etcd = images.etcd.split('@').next().and_then(|tag| tag.rsplit(':').next());
+    [images.kubernetes_version.clone(), etcd.unwrap_or_default().to_owned()]
 }
 
 /// Writes the settings that differ from their defaults.
@@ -122,7 +133,7 @@ mod tests {
         let invitation = Invitation::of(first);
         let config = serde_json::to_string(&invitation.configure(&joining)).unwrap();
         let joined = invitation.join(resolve(&config).unwrap(), &joining);
-        ClusterCopy::of(first, &KeyStore::default()).on(&joined, first.images.clone()).unwrap()
+        ClusterCopy::of(first, &KeyStore::default(), String::new()).on(&joined, first.images.clone()).unwrap()
     }
 
     #[test]
@@ -161,11 +172,15 @@ mod tests {
     fn takeover_changes_no_minor_version_and_does_not_downgrade() {
         let mut cluster = resolve(FIRST).unwrap();
         cluster.images.kubernetes_version = "v1.36.7".into();
-        let copy = ClusterCopy::of(&cluster, &KeyStore::default());
+        cluster.images.etcd = "kayak.local/etcd:v3.6.9@sha256:a".into();
+        let copy = ClusterCopy::of(&cluster, &KeyStore::default(), String::new());
         let fits = |version: &str| {
             copy.check_version(&Images { kubernetes_version: version.into(), ..cluster.images.clone() })
                 .is_ok()
         };
         assert_eq!(["v1.36.7", "v1.36.10", "v1.36.6", "v1.37.9"].map(fits), [true, true, false, false]);
+        assert!(
+            copy.check_version(&Images { etcd: "kayak.local/etcd:v3.6.8".into(), ..cluster.images }).is_err()
+        );
     }
 }

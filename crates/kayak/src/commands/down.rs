@@ -63,7 +63,10 @@ pub fn run(cx: &Context, args: &DownArgs) -> Result<ExitCode, CommandError> {
     confirm(args.yes, &format!("Remove cluster `{name}`{from} with all its data, keys included?"))?;
     let _lock = cx.lock(&name)?;
     let joined = block_on(joined(cx, &name))?;
-    if joined.as_ref().is_some_and(|(_, there)| *there != Fact::Known(false)) {
+    let is_own = asset_dir::read_cluster(&cx.dirs.assets(&name))
+        .is_ok_and(|kept| kept.is_some_and(|it| it.joined.is_none()));
+    if machines.is_none() && !is_own && joined.as_ref().is_none_or(|(_, there)| *there != Fact::Known(false))
+    {
         block_on(require_no_controller(cx, &name))?;
     }
     let progress = Progress::new(cx.output);

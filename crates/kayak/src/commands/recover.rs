@@ -115,7 +115,9 @@ impl RecoverArgs {
             return Ok(None);
         }
         let survivor = survivor(&controllers, &self.lost)?;
-        require_silent(cluster, &self.lost).await?;
+        if cluster.assets.cluster.config.join {
+            require_silent(cluster, &self.lost).await?;
+        }
         Ok(Some(EtcdData::Member(survivor)))
     }
 }

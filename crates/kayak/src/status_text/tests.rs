@@ -1,4 +1,3 @@
-
 use std::collections::BTreeMap;
 
 use kayak_core::cluster::Role;

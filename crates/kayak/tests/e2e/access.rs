@@ -181,6 +181,8 @@ pub fn nodes_choose_neither_pod_ranges_nor_labels_of_static_pods(cluster: &Clust
     let with_endpoint = "{ apiVersion: v1, kind: Node, metadata: { name: evil, annotations: \
                          { flannel.alpha.coreos.com/backend-data: '{}' } } }";
     expect(1, &mut create("evil", with_endpoint), &[FOREIGN_ENDPOINT]);
+    let forged = with_endpoint.replace("flannel.alpha.coreos.com/backend-data", "kayak/applied-fields");
+    expect(1, &mut create("evil", &forged), &["may not change the annotations"]);
 
     let uid = cluster.kubectl(&["get", "node", FIRST, "-o", "jsonpath={.metadata.uid}"]);
     let pod = |label: &str| {

@@ -225,8 +225,9 @@ impl Driver for Machines {
                 .collect::<Vec<_>>())
         };
         let mut found = try_join_all(self.configured().map(inspect).collect::<Vec<_>>()).await?.concat();
-        // A machine with a new disk joins the cluster of the record.
-        found.retain(|finding| finding.name != CLUSTER_ALIVE || self.record().revision == 0);
+        // A controller with a new disk joins the other configured ones.
+        let joins = self.record().revision > 0 && cluster.controllers().count() > 1;
+        found.retain(|finding| finding.name != CLUSTER_ALIVE || !joins);
         found.sort_by_key(|finding| finding.severity);
         Ok(found)
     }

@@ -120,17 +120,19 @@ pub fn driver_runs_a_cluster_in_the_local_engine() {
     nas.run(&["docker", "load", "--input=/root/image.tar"]);
     let in_docker =
         "docker run --rm -i -v /var/run/docker.sock:/var/run/docker.sock -v kayak:/var/lib/kayak kayak:e2e";
-    for (engine, program) in [("docker", in_docker), ("podman", "kayak")] {
+    for (engine, program) in [("local", "kayak"), ("docker", in_docker), ("podman", "kayak")] {
         let kayak = |arguments: &str| {
             let script =
                 format!("printf 'driver: {engine}\nnetwork: {{ egress: false }}' | {program} {arguments}");
             succeed(&mut nas.plain_command(&["sh", "-c", &script]))
         };
         let start = Instant::now();
+        kayak("up --config - --until assets");
+        let sent = start.elapsed();
         kayak("up --config -");
         record(&format!(
-            "first `up` with `driver: {engine}`, with the whole bundle: {:.0?}",
-            start.elapsed()
+            "first `up` with `driver: {engine}`: {:.1?}, after {sent:.1?} to send the bundle",
+            start.elapsed().saturating_sub(sent)
         ));
         kayak("node add");
         assert!(kayak("kubectl get nodes").contains("worker-0"));
