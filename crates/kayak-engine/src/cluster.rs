@@ -92,6 +92,11 @@ impl ClusterHandle {
         NodeId::new(self.assets.cluster.name(), node)
     }
 
+    /// Whether the configuration lists the node as a controller. Promoted workers and nodes that joined are not listed so.
+    pub fn is_configured_controller(&self, node: &str) -> bool {
+        self.assets.cluster.controllers().any(|it| it.name == node) && !self.promoted.contains(node)
+    }
+
     pub fn cluster_spec(&self) -> ClusterSpec {
         cluster_spec(&self.assets.cluster)
     }
@@ -101,7 +106,7 @@ impl ClusterHandle {
         let settings = cluster.settings(node);
         let memory = settings.and_then(|settings| settings.memory.as_ref());
         // A worker must not read or replace backups before it is promoted, and a promotion does not restart it.
-        let is_configured = node.role == Role::Controller && !self.promoted.contains(&node.name);
+        let is_configured = self.is_configured_controller(&node.name);
         // A lost disk for backups must not keep the cluster from starting.
         let backups = cluster
             .config

@@ -8,15 +8,16 @@ use kayak_core::cluster::{Cluster, Node};
 use kayak_core::paths::REPORTED_CONTROLLERS;
 use kayak_core::plan::ContainerState;
 
+use crate::cluster::ClusterHandle;
 use crate::driver::{Driver, DriverError, NodeId};
 
 /// Returns the controllers of machines that joined, with their addresses.
-pub async fn joined(cluster: &Cluster, driver: &dyn Driver) -> Result<BTreeMap<String, IpAddr>, DriverError> {
+pub async fn joined(cluster: &ClusterHandle) -> Result<BTreeMap<String, IpAddr>, DriverError> {
     let mut others = BTreeMap::new();
-    for node in cluster.controllers() {
-        others.extend(known_to(driver, &NodeId::new(cluster.name(), &node.name)).await?);
+    for node in cluster.assets.cluster.controllers() {
+        others.extend(known_to(cluster.driver.as_ref(), &cluster.node_id(&node.name)).await?);
     }
-    others.retain(|name, _| !cluster.nodes.iter().any(|own| own.name == *name));
+    others.retain(|name, _| !cluster.assets.cluster.nodes.iter().any(|own| own.name == *name));
     Ok(others)
 }
 

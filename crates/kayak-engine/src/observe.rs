@@ -76,16 +76,15 @@ async fn count_other_members(
     cluster: &ClusterHandle,
     nodes: &mut BTreeMap<String, NodeSeen>,
 ) -> Result<(), DriverError> {
-    let desired = &cluster.assets.cluster;
-    let is_configured =
-        |name: &String| desired.controllers().any(|it| it.name == *name) && !cluster.promoted.contains(name);
-    let own: Vec<_> =
-        nodes.iter_mut().filter(|(name, _)| is_configured(name)).map(|(_, node)| node).collect();
-    if !desired.promotes_nodes() || own.iter().any(|node| node.member) {
+    let own: Vec<_> = nodes
+        .iter_mut()
+        .filter(|(name, _)| cluster.is_configured_controller(name))
+        .map(|(_, node)| node)
+        .collect();
+    if !cluster.assets.cluster.promotes_nodes() || own.iter().any(|node| node.member) {
         return Ok(());
     }
-    let has_others =
-        !cluster.promoted.is_empty() || !members::joined(desired, cluster.driver.as_ref()).await?.is_empty();
+    let has_others = !cluster.promoted.is_empty() || !members::joined(cluster).await?.is_empty();
     for node in own {
         node.member = has_others;
     }
@@ -102,9 +101,8 @@ async fn stale_nodes(
     for node in cluster.driver.nodes(cluster.assets.cluster.name()).await? {
         if !desired.contains_key(&node) {
             let id = cluster.node_id(&node);
-            let is_promoted =
-                members::names(&cluster.assets.cluster, cluster.driver.as_ref()).await.contains(&node)
-                    && Role::of_node_name(&node) == Some(Role::Worker);
+            let is_promoted = Role::of_node_name(&node) == Some(Role::Worker)
+                && members::names(&cluster.assets.cluster, cluster.driver.as_ref()).await.contains(&node);
             let is_controller = is_promoted || Role::of_node_name(&node) == Some(Role::Controller);
             let (container, member) = match cluster.driver.state(&id).await {
                 // etcd still counts on the controller of a lost machine, or of one that has lost its disk.

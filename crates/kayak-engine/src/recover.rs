@@ -17,8 +17,6 @@ pub async fn controllers(cluster: &ClusterHandle) -> Result<Vec<DataSeen>, Drive
         found.push(DataSeen { node: node.name.clone(), is_remote: false, has_data });
     }
     let remote = |node| DataSeen { node, is_remote: true, has_data: true };
-    found.extend(
-        members::joined(&cluster.assets.cluster, cluster.driver.as_ref()).await?.into_keys().map(remote),
-    );
+    found.extend(members::joined(cluster).await?.into_keys().map(remote));
     Ok(found)
 }

@@ -22,8 +22,7 @@ pub fn credentials(cx: &Context, cluster: &str) -> Result<Credentials, CommandEr
 /// Returns the addresses at which this process reaches the members on all machines.
 pub async fn addresses(cx: &Context, cluster: &str) -> Result<BTreeMap<String, SocketAddr>, CommandError> {
     let cluster = cx.open_as_admin(cluster).await?;
-    let joined =
-        kayak_engine::members::joined(&cluster.assets.cluster, cluster.driver.as_ref()).await?.into_iter();
+    let joined = kayak_engine::members::joined(&cluster).await?.into_iter();
     let mut addresses: BTreeMap<_, _> =
         joined.map(|(node, ip)| (node, SocketAddr::new(ip, ETCD_CLIENT_PORT))).collect();
     for node in cluster.assets.cluster.controllers() {

@@ -181,11 +181,8 @@ fn require_rotatable(cx: &Context, name: &str, configuration: &Configuration) ->
     let label = &configuration.config.controller_label;
     let controllers = block_on(async {
         let cluster = cx.open(name).await?;
-        let configured =
-            cluster.assets.cluster.controllers().filter(|it| !cluster.promoted.contains(&it.name));
-        let configured: Vec<_> = configured.map(|node| &node.name).collect();
         let mut controllers = remote::labelled(cluster.client(), label).await?;
-        controllers.retain(|node| !configured.contains(&node));
+        controllers.retain(|node| !cluster.is_configured_controller(node));
         Ok(controllers)
     })?;
     let Some(node) = controllers.first() else { return Ok(()) };

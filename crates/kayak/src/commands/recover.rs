@@ -125,7 +125,7 @@ impl RecoverArgs {
 /// Refuses to give up controllers of other machines whose etcd runs: there would be two clusters. The plan's rules cannot see
 /// that while this machine's nodes are stopped.
 async fn require_silent(cluster: &ClusterHandle, lost: &[String]) -> Result<(), CommandError> {
-    let joined = members::joined(&cluster.assets.cluster, cluster.driver.as_ref()).await?;
+    let joined = members::joined(cluster).await?;
     for (node, address) in joined.into_iter().filter(|(node, _)| lost.contains(node)) {
         let connected = timeout(Duration::from_secs(2), TcpStream::connect((address, ETCD_PEER_PORT))).await;
         if matches!(connected, Ok(Ok(_))) {

@@ -84,7 +84,7 @@ pub fn run(cx: &Context, args: &RestoreArgs) -> Result<ExitCode, CommandError> {
         decide(&cluster, &cx.dirs.assets(name), &BTreeMap::new(), &named).await?;
 
         let present = if runs { present(cx, name).await } else { None };
-        let joined = members::joined(&cluster.assets.cluster, cluster.driver.as_ref()).await?;
+        let joined = members::joined(&cluster).await?;
         let joined: Vec<_> = joined.into_keys().chain(cluster.promoted.clone()).collect();
         if present.is_none() && !joined.is_empty() {
             return Err(CommandError::usage(format!("the promoted controllers would keep their data: {}", joined.join(", ")))

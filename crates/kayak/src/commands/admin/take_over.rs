@@ -56,7 +56,7 @@ pub fn run(cx: &Context, args: &TakeOverArgs) -> Result<ExitCode, CommandError> 
 
 async fn require_majority(cluster: &ClusterHandle) -> Result<(), CommandError> {
     let Err(reason) = cluster.readyz().await else { return Ok(()) };
-    let others = members::joined(&cluster.assets.cluster, cluster.driver.as_ref()).await?;
+    let others = members::joined(cluster).await?;
     let others = others.into_keys().collect::<Vec<_>>().join(",");
     Err(CommandError::failed(format!("the API does not answer: {reason}"))
         .hint("start the other controllers that are left")
