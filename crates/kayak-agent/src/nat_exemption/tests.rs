@@ -143,9 +143,11 @@ async fn rules_of_services_and_pods_do_not_redirect_the_nodes_connections() {
     }
     ip("link set dev lo up");
     // The test is about this node's outgoing connections, so the other controller may be on this node, too.
-    for address in [NODE, OTHER, "10.0.0.9", "fd00::2"] {
+    for address in [NODE, OTHER, "10.0.0.9"] {
         ip(&format!("address add {address} dev lo"));
     }
+    // Otherwise it is tentative for a moment, even on the loopback.
+    ip("address add fd00::2 dev lo nodad");
     let own = ["10.0.0.2:6443", "10.0.0.3:6443", "[fd00::2]:6443", "127.0.0.1:7443", "127.0.0.1:2379"];
     for address in own {
         serve(address, "component").await;
