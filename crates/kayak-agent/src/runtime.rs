@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kayak_core::object::{Object, list};
+use kayak_core::object::{Object, ObjectError, list};
 use kayak_core::paths::CRI_SOCKET;
 use kayak_cri::v1::{
     Container, ContainerFilter, ContainerState, ContainerStateValue, ListContainersRequest,
@@ -20,6 +20,8 @@ pub enum RuntimeError {
         #[source]
         source: Box<tonic::Status>,
     },
+    #[error("failed to find the images of a manifest")]
+    Manifest(#[source] ObjectError),
 }
 
 impl RuntimeError {
@@ -60,7 +62,7 @@ pub(crate) async fn stop(pod_uid: &str, name: &str, grace: Duration) -> Result<(
 
 /// Pulls the images of a pod's manifest that the node does not have.
 pub(crate) async fn ensure_images(manifest: &str) -> Result<(), RuntimeError> {
-    for pod in Object::parse_all(manifest).unwrap_or_default() {
+    for pod in Object::parse_all(manifest).map_err(RuntimeError::Manifest)? {
         for image in list(&pod.value()["spec"]["containers"]).filter_map(|it| it["image"].as_str()) {
             kayak_cri::ensure_image(CRI_SOCKET, image)
                 .await?
