@@ -45,7 +45,7 @@ unit: deps target/docker-registry ## Tests without clusters: all but e2e
 e2e: deps ## Tests with real etcd, nodes and clusters, as root
 	$(CARGO_TEST) --no-run
 	$(KAYAK) bundle build
-	$(CARGO_TEST) --lib -- --ignored --test-threads=1 etcd::real
+	$(CARGO_TEST) --lib -- --ignored --test-threads=3 etcd::real
 	$(CARGO_TEST) --test local_driver -- --ignored
 	$(CARGO_TEST) --test e2e
 

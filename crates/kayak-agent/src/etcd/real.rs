@@ -10,6 +10,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use futures::future::{join_all, select_all};
@@ -33,6 +34,8 @@ use crate::tls::Identity;
 
 /// etcd does not add or promote members for 5 s after one joined.
 const TIMEOUT: Duration = Duration::from_secs(40);
+/// Each cluster has its own addresses: the tests mostly wait, so they run at the same time.
+static CLUSTERS: AtomicU8 = AtomicU8::new(0);
 
 #[tokio::test]
 #[ignore = "needs a built bundle"]
@@ -311,8 +314,9 @@ fn cluster(count: u8) -> Cluster {
     };
     let config = Config::parse(&format!("controllers: {count}")).unwrap();
     let mut cluster = Cluster::resolve(config, "", images, &MachineFacts::default()).unwrap();
+    let network = CLUSTERS.fetch_add(1, Ordering::Relaxed);
     for (index, node) in (1..).zip(&mut cluster.nodes) {
-        node.address = [127, 77, 0, index].into();
+        node.address = [127, 77, network, index].into();
         node.name = node.address.to_string();
     }
     cluster
