@@ -123,6 +123,7 @@ fn quoted(word: &str) -> String {
 fn script(boot: &Boot) -> String {
     let (Boot { cluster, program, state, cache, .. }, arguments) = (boot, boot.arguments());
     let [program, state, cache] = [program, state, cache].map(|path| single_quoted(path.as_str()));
+    // Debian has no `localmount`, so a service that needs it would not start. Its network is called `networking`.
     format!(
         "#!/sbin/openrc-run\n\
          # Written by `kayak enable`; `kayak disable` removes it.\n\
@@ -131,8 +132,8 @@ fn script(boot: &Boot) -> String {
          export KAYAK_CACHE_DIR={cache}\n\
          \n\
          depend() {{\n\
-         \x20 need localmount\n\
-         \x20 after net ntpd chronyd\n\
+         \x20 use localmount\n\
+         \x20 after net networking ntpd chronyd\n\
          }}\n\
          \n\
          start() {{\n\

@@ -1,4 +1,4 @@
-//! A machine that can be rebooted: Debian with systemd in a container whose network has no way out.
+//! A machine that can be rebooted: Debian with systemd or OpenRC in a container whose network has no way out.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -13,6 +13,8 @@ use crate::netns::Netns;
 
 /// What is installed beside the essential packages.
 pub const PACKAGES: &str = "systemd,systemd-sysv,procps,openssh-server,sudo";
+pub const PACKAGES_WITH_OPENRC: &str = "openrc,procps,openssh-server,sudo";
+const OPENRC_INIT: &str = "sbin/openrc-init";
 
 /// The directory for kayak's cache and state. Both must be on one real file system: nodes link files from the cache, and
 /// an overlay cannot be mounted on another one.
@@ -89,9 +91,16 @@ impl Machine {
         fs::create_dir_all(&root).unwrap();
         fs::create_dir(machine.directory.join("disk")).unwrap();
         succeed(Command::new("tar").arg("-C").arg(&root).arg("-xf").arg(root_archive(packages)));
-        // The service would change settings that the container shares with this machine.
-        let sysctl = root.join("etc/systemd/system/systemd-sysctl.service");
-        std::os::unix::fs::symlink("/dev/null", sysctl).unwrap();
+        // These services would change kernel settings, cgroups or the clock, which the container shares with this machine.
+        if machine.has_openrc() {
+            for service in ["procps", "cgroups", "hwclock.sh"] {
+                fs::remove_file(root.join("etc/runlevels/sysinit").join(service)).unwrap();
+                fs::remove_file(root.join("etc/init.d").join(service)).unwrap();
+            }
+        } else {
+            let sysctl = root.join("etc/systemd/system/systemd-sysctl.service");
+            std::os::unix::fs::symlink("/dev/null", sysctl).unwrap();
+        }
         machine.write("/etc/hostname", name);
         machine.write("/etc/hosts", &format!("127.0.0.1 localhost {name}\n"));
         machine.write("/etc/resolv.conf", "");
@@ -100,6 +109,10 @@ impl Machine {
 
     pub fn root(&self) -> PathBuf {
         self.directory.join("root")
+    }
+
+    fn has_openrc(&self) -> bool {
+        self.root().join(OPENRC_INIT).exists()
     }
 
     pub fn install_kayak(&self) {
@@ -138,6 +151,11 @@ impl Machine {
         let mount = |kind: &str, at: &str, options: &[&str]| json!({ "type": kind, "source": kind, "destination": at, "options": options });
         let bind = |from: &Path, at: &str| json!({ "type": "bind", "source": from, "destination": at, "options": ["rbind", "rw"] });
         let capabilities: Vec<_> = CAPABILITIES.split(' ').map(|name| "CAP_".to_owned() + name).collect();
+        let init = if self.has_openrc() {
+            json!([format!("/{OPENRC_INIT}")])
+        } else {
+            json!(["/sbin/init", "--log-target=console"])
+        };
         json!({
             "ociVersion": "1.2.0",
             "hostname": self.name,
@@ -145,7 +163,7 @@ impl Machine {
             "process": {
                 "user": { "uid": 0, "gid": 0 },
                 "cwd": "/",
-                "args": ["/sbin/init", "--log-target=console"],
+                "args": init,
                 // systemd recognises containers by this variable.
                 "env": ["container=kayak"],
                 "capabilities": {
@@ -186,13 +204,22 @@ impl Machine {
         run.arg("run").arg("--bundle").arg(&self.directory).arg(self.container()).stdin(Stdio::null());
         self.running =
             Some((run.stdout(console.try_clone().unwrap()).stderr(console).spawn().unwrap(), network));
+        let console = || fs::read_to_string(self.directory.join("console.log")).unwrap_or_default();
+        if self.has_openrc() {
+            return eventually("the machine's boot", || {
+                let output = self.command(&["rc-status", "default"]).output().unwrap();
+                let services = String::from_utf8_lossy(&output.stdout);
+                let started =
+                    services.contains("ssh") && services.lines().skip(1).all(|it| it.contains("started"));
+                if started { Ok(()) } else { Err(show(&output) + &console()) }
+            });
+        }
         // systemd takes a moment until it accepts commands.
         eventually("the machine's boot", || {
             let output = self.command(&["systemctl", "is-system-running", "--wait"]).output().unwrap();
             if output.stdout.is_empty() { Err(show(&output)) } else { Ok(()) }
         });
         let failed = self.run(&["systemctl", "list-units", "--failed", "--no-legend"]);
-        let console = || fs::read_to_string(self.directory.join("console.log")).unwrap_or_default();
         assert_eq!(failed.trim(), "", "all units start: {}", console());
     }
 

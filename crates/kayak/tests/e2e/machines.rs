@@ -13,7 +13,7 @@ use serde_json::Value;
 use self::lan::{Lan, address, boot_with_bundle, cache};
 use crate::backup::Vault;
 use crate::cluster::{Cluster, Running, eventually, expect, succeed};
-use crate::machine::Machine;
+use crate::machine::{Machine, PACKAGES, PACKAGES_WITH_OPENRC};
 use crate::measure::{assert_within, is_soak, record};
 use crate::netns::Netns;
 use crate::takeover::Host;
@@ -32,7 +32,9 @@ const SHED: &str = "name: shed, connect: 'ssh://anna@192.0.2.11', controllers: 1
 const BARN: &str = "name: barn, connect: 'ssh://root@192.0.2.12', controllers: 1, workers: 1";
 
 fn machines(lan: &Lan) -> [Machine; 3] {
-    [("attic", 10), ("shed", 11), ("barn", 12)].map(|(name, number)| lan.machine(name, number))
+    // Another root file system takes a minute to build.
+    let packages = if is_soak() { PACKAGES_WITH_OPENRC } else { PACKAGES };
+    [lan.machine("attic", 10), lan.machine("shed", 11), lan.machine_with("barn", 12, packages)]
 }
 
 fn wait_until_healthy(cluster: &Cluster) {
@@ -210,7 +212,7 @@ fn assert_only_one_kayak_changes_the_cluster(lan: &Lan, cluster: &Cluster) {
 
 pub fn logins_work_as_with_ssh() {
     let lan = Lan::new();
-    let (mut gate, mut shed) = (lan.machine("gate", 9), lan.unknown_machine("shed", 11, ""));
+    let (mut gate, mut shed) = (lan.machine("gate", 9), lan.unknown_machine("shed", 11, PACKAGES));
     gate.boot();
     shed.boot();
     let cluster = lan.cluster(NAME, "state", &config(&[SHED])).without_removal();

@@ -10,7 +10,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 use super::lan::{Lan, NOBODY, address, boot_with_bundle};
 use super::{ATTIC, NAME, assert_nothing_is_left, config, wait_until_healthy};
 use crate::cluster::{eventually, succeed};
-use crate::machine::Machine;
+use crate::machine::{Machine, PACKAGES};
 use crate::measure::record;
 use crate::{terraform, web};
 
@@ -20,8 +20,7 @@ const NAS: u8 = 13;
 
 /// Boots a machine whose Docker listens with TLS, as docs/machines.md recommends. The laptop gets its client.
 fn nas(lan: &Lan) -> Machine {
-    let mut machine = lan.unknown_machine("nas", NAS, ENGINES);
-    lan.trust(&machine, NAS);
+    let mut machine = lan.machine_with("nas", NAS, &format!("{PACKAGES}{ENGINES}"));
     let mut ca = CertificateParams::new([]).unwrap();
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     ca.distinguished_name.push(DnType::CommonName, "Docker's CA");
@@ -134,8 +133,11 @@ pub fn driver_runs_a_cluster_in_the_local_engine() {
             "first `up` with `driver: {engine}`: {:.1?}, after {sent:.1?} to send the bundle",
             start.elapsed().saturating_sub(sent)
         ));
-        kayak("node add");
-        assert!(kayak("kubectl get nodes").contains("worker-0"));
+        // Docker's firewall would drop packets between the nodes of the local driver, which preflight refuses.
+        if engine != "local" {
+            kayak("node add");
+            assert!(kayak("kubectl get nodes").contains("worker-0"));
+        }
         kayak("down --yes");
     }
     nas.run(&["sh", "-c", "docker rmi kayak:e2e && docker volume rm kayak"]);

@@ -67,10 +67,10 @@ impl Lan {
         fs::write(self.home.join(file), before + text).unwrap();
     }
 
-    /// Creates a machine that is off, and that the laptop does not know yet. `packages` are additional ones.
+    /// Creates a machine that is off, and that the laptop does not know yet.
     pub fn unknown_machine(&self, name: &str, number: u8, packages: &str) -> Machine {
         let lan = Some((self.netns.clone(), address(number)));
-        let machine = Machine::create(name, &format!("{PACKAGES}{packages}"), lan);
+        let machine = Machine::create(name, packages, lan);
         let key = fs::read_to_string(self.home.join("key.pub")).unwrap();
         for home in ["/root", "/home/anna"] {
             machine.write(&format!("{home}/.ssh/authorized_keys"), &key);
@@ -89,7 +89,11 @@ impl Lan {
 
     /// Creates a machine that is off.
     pub fn machine(&self, name: &str, number: u8) -> Machine {
-        let machine = self.unknown_machine(name, number, "");
+        self.machine_with(name, number, PACKAGES)
+    }
+
+    pub fn machine_with(&self, name: &str, number: u8, packages: &str) -> Machine {
+        let machine = self.unknown_machine(name, number, packages);
         self.trust(&machine, number);
         machine
     }
