@@ -6,23 +6,27 @@ use std::process::ExitCode;
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_backup::{BackupError, Encrypted, Recipients};
 use kayak_core::format;
+use kayak_engine::asset_dir;
 use kayak_engine::driver::machines::{CHECKOUT, Record};
 use serde_json::json;
 
 use crate::backup::{ask_passphrase, new_passphrase, read_secret};
-use crate::context::Context;
+use crate::context::{Context, block_on};
 use crate::error::CommandError;
+use crate::preflight::require_root;
+use crate::session::require_own;
 use crate::{atomic_write, report};
 
 #[derive(clap::Subcommand)]
 pub enum AdminCommand {
-    /// Write the configuration and all keys of a cluster with `machines` to an encrypted file
+    /// Write the configuration and all keys of a cluster to an encrypted file
     ///
-    /// The machines with controllers have the same. The file has no objects and no volumes: `kayak backup` saves those.
+    /// Its controllers have the same. The file has no objects and no volumes: `kayak backup` saves those.
     Export(FileArgs),
     /// Manage the cluster of such a file from this machine
     ///
-    /// An old file is enough as long as one of its machines with a controller still has one.
+    /// With `machines`, an old file is enough as long as one of its machines with a controller still has one. Other clusters are
+    /// managed where their nodes are: there it replaces a lost asset directory.
     Import(FileArgs),
     TakeOver(take_over::TakeOverArgs),
 }
@@ -54,11 +58,19 @@ fn checkout(cx: &Context, cluster: &str) -> Result<Option<Record>, CommandError>
 fn export(cx: &Context, file: &Utf8Path, passphrase: Option<&Utf8Path>) -> Result<String, CommandError> {
     cx.require_access()?;
     let name = cx.cluster_name()?;
-    let Some(record) = checkout(cx, &name)? else {
-        return Err(CommandError::usage(format!(
-            "cluster `{name}` has no `machines`, or none of them answers"
-        ))
-        .hint("`kayak backup` saves configuration and keys of every cluster"));
+    require_own(cx, &name)?;
+    let assets = cx.dirs.assets(&name);
+    let machines = asset_dir::read(&assets)?.cluster.machines;
+    let record = match checkout(cx, &name)? {
+        Some(record) => record,
+        None if machines.is_empty() => {
+            Record::default().with_assets(&assets).map_err(CommandError::from_cause)?
+        }
+        None => {
+            return Err(
+                CommandError::usage(format!("no machine has cluster `{name}` yet")).hint("run `kayak up`")
+            );
+        }
     };
     if file.exists() {
         return Err(BackupError::Exists(file.to_string()).into());
@@ -77,14 +89,24 @@ fn import(cx: &Context, file: &Utf8Path, passphrase: Option<&Utf8Path>) -> Resul
     encrypted.decrypt(&passphrase)?.read_to_end(&mut json).map_err(|_| refused())?;
     let record: Record = format::read(&json).map_err(|error| refused().hint(error.to_string()))?;
     let name = record.cluster().map_err(CommandError::from_cause)?.ok_or_else(refused)?.config.name;
+    if record.machines.is_empty() {
+        require_root()?;
+        // Elsewhere, `kayak up` would start a second cluster with the same keys.
+        if block_on(async { Ok(cx.driver().nodes(&name).await?) })?.is_empty() {
+            return Err(CommandError::usage(format!(
+                "cluster `{name}` has no `machines`, and no nodes on this machine"
+            ))
+            .hint("`kayak restore` moves it here from a backup; nothing was changed"));
+        }
+    }
     match checkout(cx, &name)? {
         Some(present) if present.id == record.id => {}
         None if !cx.dirs.assets(&name).exists() => {
             record.check_out(&cx.dirs.cluster(&name), None).map_err(CommandError::from_cause)?;
         }
         Some(_) | None => {
-            return Err(CommandError::usage(format!("this machine has another cluster `{name}`"))
-                .hint("use another `KAYAK_STATE_DIR`; nothing was changed"));
+            return Err(CommandError::usage(format!("this machine already has a cluster `{name}`"))
+                .hint(format!("if `{}` is damaged, move it away; for another cluster, use another `KAYAK_STATE_DIR`; nothing was changed", cx.dirs.assets(&name))));
         }
     }
     Ok(name)

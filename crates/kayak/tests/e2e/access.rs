@@ -5,7 +5,7 @@ use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::cluster::{Cluster, FIRST, eventually, expect, scratch, show, succeed};
+use crate::cluster::{Cluster, FIRST, empty_directory, eventually, expect, scratch, show, succeed};
 
 /// kubectl with a kubeconfig and nothing else.
 fn kubectl_with(cluster: &Cluster, kubeconfig: &Path, arguments: &[&str]) -> Result<String, String> {
@@ -249,4 +249,18 @@ pub fn services_cannot_take_the_address_of_the_api(cluster: &Cluster) {
     expect(1, &mut patch(&own), &["are reserved for the cluster"]);
     succeed(&mut patch(&["--subresource=status", "-p", &status("192.0.2.1")]));
     cluster.kubectl(&["delete", "service", "greedy"]);
+}
+
+pub fn exported_keys_replace_lost_assets(cluster: &Cluster) {
+    let directory = empty_directory("admin");
+    let [file, passphrase] =
+        ["admin.age", "passphrase"].map(|name| directory.join(name).display().to_string());
+    fs::write(&passphrase, "correct horse battery staple").unwrap();
+    let admin = |verb| ["admin", verb, &file, "--passphrase-file", &passphrase];
+    cluster.kayak(&admin("export"));
+    let mut elsewhere = cluster.command(&admin("import"));
+    expect(2, elsewhere.env("KAYAK_STATE_DIR", directory.join("state")), &["no nodes on this machine"]);
+    fs::remove_dir_all(cluster.directory().join("assets")).unwrap();
+    cluster.kayak(&admin("import"));
+    cluster.assert_up_changes_nothing();
 }

@@ -87,6 +87,7 @@ const ONE_NODE: Scenarios<stage::OnCluster> = scenarios![
     access::kubeconfig_behind_sudo_belongs_to_the_user,
     access::kubeconfig_for_a_user_grants_their_role_only,
     access::expired_kubeconfig_is_refused,
+    access::exported_keys_replace_lost_assets,
     access::flannel_may_change_only_annotations_of_its_own_node,
     access::nodes_choose_neither_pod_ranges_nor_labels_of_static_pods,
     access::system_priority_is_refused_where_pod_security_is_enforced,

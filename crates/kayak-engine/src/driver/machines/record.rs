@@ -126,7 +126,8 @@ impl Record {
         Self { holder: Some(name.to_owned()), files, ..self.clone() }
     }
 
-    /// Writes the files into a cluster's asset directory, then [`CHECKOUT`]. Edits that were made by hand since `base` stay.
+    /// Writes the files into a cluster's asset directory, then [`CHECKOUT`] if it has machines. Edits that were made by hand since
+    /// `base` stay.
     pub fn check_out(&self, cluster_directory: &Utf8Path, base: Option<&Self>) -> Result<(), Cause> {
         self.check_files()?;
         let directory = cluster_directory.join("assets");
@@ -144,6 +145,9 @@ impl Record {
                 });
                 Write { path: path.clone(), content }.carry_out(&directory)?;
             }
+        }
+        if self.id.is_empty() && self.machines.is_empty() {
+            return Ok(());
         }
         self.write(&cluster_directory.join(CHECKOUT))
     }
@@ -196,7 +200,8 @@ mod tests {
     }
 
     fn record<const N: usize>(files: [(&str, File); N]) -> Record {
-        Record { files: files.map(|(path, file)| (path.to_owned(), file)).into(), ..Record::default() }
+        let files = files.map(|(path, file)| (path.to_owned(), file)).into();
+        Record { id: "1".into(), files, ..Record::default() }
     }
 
     #[test]
@@ -207,7 +212,7 @@ mod tests {
         let new = record([("tls/ca.key", text("2")), ("nodes/a/link.pem", File::Link("/var/x".into()))]);
         old.check_out(directory, None).unwrap();
         new.check_out(directory, Some(&old)).unwrap();
-        assert!(Record::default().with_assets(&directory.join("assets")).unwrap() == new);
+        assert!(record([]).with_assets(&directory.join("assets")).unwrap() == new);
         assert!(Record::read(&directory.join(CHECKOUT)).unwrap() == Some(new));
     }
 
