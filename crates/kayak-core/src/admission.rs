@@ -14,6 +14,7 @@ use crate::cluster::{Cluster, Node};
 use crate::config::{Config, ControllerLabel, NetworkMode};
 use crate::names::{
     ETCD_CLIENT_SIGNER, ETCD_MEMBER_SIGNER, JOINED_CONFIG_MAP, NETWORK_POLICY_WARNING, SHARED_SECRETS_SIGNER,
+    WORKERS_POLICY,
 };
 use crate::object::{Object, object};
 use crate::ports;
@@ -224,7 +225,7 @@ fn workers(cluster: &Cluster) -> Option<Rule<'static>> {
     let label = &cluster.config.controller_label;
     // Also with an empty list: the former policy would stay.
     cluster.has_workers().then(|| Rule {
-        name: "kayak-workers",
+        name: WORKERS_POLICY,
         requests: vec![resources("", "v1", &["nodes"], &["CREATE", "UPDATE"])],
         selector: Some(has_label(label)),
         conditions: vec![

@@ -13,6 +13,7 @@ mod images;
 mod machine;
 mod nodes;
 mod placement;
+mod roles;
 
 pub use crate::config::Role;
 pub use images::Images;
@@ -26,7 +27,7 @@ pub struct Cluster {
     /// The text of `cluster.yaml`, with comments.
     pub source: String,
     pub images: Images,
-    /// The nodes of this machine or of all `machines`, controllers first.
+    /// The nodes of this machine or of all `machines`. Those that `controllers` counts come first.
     pub nodes: Vec<Node>,
     /// The configured `machines`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -205,7 +206,7 @@ impl Cluster {
         self.config.nodes.iter().find(|settings| settings.name == node.name)
     }
 
-    /// Whether the label of controllers promotes and demotes a node.
+    /// Whether the node's agent promotes and demotes it by the label of controllers.
     pub fn may_control(&self, node: &Node) -> bool {
         match &self.joined {
             Some(joined) => joined.may_control,
@@ -215,7 +216,7 @@ impl Cluster {
 
     /// Whether a node is a controller, or may become one.
     pub fn can_be_controller(&self, node: &Node) -> bool {
-        node.role == Role::Controller || self.may_control(node)
+        node.role == Role::Controller || self.may_control(node) || self.is_demoted(node)
     }
 
     /// Whether the cluster may have more controllers than its configuration.

@@ -23,6 +23,8 @@ pub const METRICS_API: &str = "v1beta1.metrics.k8s.io";
 pub const MONITORING_ACCOUNT: &str = "kayak-monitoring";
 /// The admission policy that warns of NetworkPolicies that nothing enforces.
 pub const NETWORK_POLICY_WARNING: &str = "kayak-network-policies";
+/// The admission policy that keeps the label of controllers from workers.
+pub const WORKERS_POLICY: &str = "kayak-workers";
 
 /// The components that elect a leader, by the lease in `kube-system` with their name. An agent frees the lease of an
 /// instance that died on its node.

@@ -65,7 +65,7 @@ pub const ETCD_ORDER_FILE: &str = "/var/lib/etcd/order";
 pub const ETCD_SNAPSHOT_FILE: &str = "/var/lib/etcd/given.db";
 /// The directory of the next two files. The pod mounts the directory, as a mounted file would stay the old one when
 /// it is replaced.
-pub(crate) const ETCD_MEMBERS_DIR: &str = "/etc/kubernetes/etcd";
+pub const ETCD_MEMBERS_DIR: &str = "/etc/kubernetes/etcd";
 /// The controllers that a new member may ask to join: a JSON object, node name to address. It is not in the pod's
 /// arguments, which would restart etcd whenever the cluster grows.
 pub const ETCD_MEMBERS_FILE: &str = "/etc/kubernetes/etcd/members.json";

@@ -14,6 +14,8 @@ mod joining;
 mod one_node;
 #[path = "planning/recovery.rs"]
 mod recovery;
+#[path = "planning/roles.rs"]
+mod roles;
 #[path = "planning/rollout.rs"]
 mod rollout;
 #[path = "common/settings.rs"]

@@ -51,7 +51,8 @@ impl ClusterHandle {
         let mut handle = Self::with_client(assets, driver, client);
         let cluster = &mut handle.assets.cluster;
         if cluster.joined.is_none() && cluster.has_workers() {
-            let controllers = members::names(cluster, handle.driver.as_ref()).await;
+            // The agents list a demoted node until the plan has removed it.
+            let controllers = &members::names(cluster, handle.driver.as_ref()).await - &cluster.demoted();
             for node in cluster
                 .nodes
                 .iter_mut()

@@ -10,7 +10,7 @@ use kayak_core::assets::{AssetsError, Content};
 use kayak_core::cause::Failure;
 use kayak_core::chain::chain;
 use kayak_core::cluster::Node;
-use kayak_core::names::{KUBE_APISERVER, TEMPORARY_PREFIX, UPDATE_FROM};
+use kayak_core::names::{KUBE_APISERVER, LEADER_ELECTED, TEMPORARY_PREFIX, UPDATE_FROM};
 use kayak_core::object::ObjectId;
 use kayak_core::paths::{
     BINARY, BINARY_DIR, ETCD_BOOTSTRAP_FILE, ETCD_ORDER_FILE, ETCD_SNAPSHOT_FILE, GIVEN_VOLUMES_DIR,
@@ -165,6 +165,7 @@ impl Executor<'_> {
                 check::wait(cluster, &Check::ApiServes, self.timeout, self.report).await?;
                 drain::uncordon(cluster, node).await?;
             }
+            Step::DeleteInstances(node) => self.delete_instances(node).await?,
             Step::RemoveMember(node) => remove_member(cluster, node, false).await?,
             Step::RemoveNode(node) => driver.remove(&cluster.node_id(node)).await?,
         }
@@ -248,6 +249,14 @@ impl Executor<'_> {
             remote::forget_controller(client, &node.name).await?;
         }
         Ok(())
+    }
+
+    async fn delete_instances(&self, node: &str) -> Result<(), ExecuteError> {
+        let client = self.cluster.client();
+        let mut pods = drain::pods_of(client, node).await?;
+        let is_instance = |name: &str| LEADER_ELECTED.iter().any(|component| name.starts_with(component));
+        pods.retain(|pod| pod.namespace.as_deref() == Some("kube-system") && is_instance(&pod.name));
+        Ok(api::delete(client, &pods).await?)
     }
 
     /// Writes the temporary control plane's manifests. If an interrupted or failed run left other ones, the node restarts:

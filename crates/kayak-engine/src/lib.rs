@@ -28,6 +28,7 @@ mod programs;
 pub mod reconcile;
 pub mod recover;
 pub mod remote;
+pub mod roles;
 pub mod rollout;
 pub mod sandbox;
 pub mod settings;

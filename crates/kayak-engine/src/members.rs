@@ -2,14 +2,34 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
+use futures::StreamExt as _;
 use futures::future::join_all;
 use kayak_core::cluster::{Cluster, Node};
+use kayak_core::node::MemberStatus;
 use kayak_core::paths::REPORTED_CONTROLLERS;
 use kayak_core::plan::ContainerState;
 
 use crate::cluster::ClusterHandle;
 use crate::driver::{Driver, DriverError, NodeId};
+
+/// The timeout of an agent's status.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns what a node's agent reports of its etcd member.
+pub(crate) async fn status(cluster: &ClusterHandle, node: &str) -> Option<MemberStatus> {
+    let mut reported = Box::pin(cluster.agent(node));
+    let status = tokio::time::timeout(TIMEOUT, reported.next()).await.ok()??.ok()?;
+    status.etcd.clone()
+}
+
+/// Whether etcd is known to have no member of a node, as after its demotion. One that never started has no name yet.
+pub(crate) async fn has_left(cluster: &ClusterHandle, node: &str) -> bool {
+    let Some(first) = cluster.assets.cluster.first_controller() else { return false };
+    let own = status(cluster, &first.name).await.filter(|own| own.healthy && !own.members.is_empty());
+    own.is_some_and(|own| own.members.iter().all(|member| !member.name.is_empty() && member.name != node))
+}
 
 /// Returns the controllers of machines that joined, with their addresses.
 pub async fn joined(cluster: &ClusterHandle) -> Result<BTreeMap<String, IpAddr>, DriverError> {

@@ -78,7 +78,7 @@ async fn count_other_members(
 ) -> Result<(), DriverError> {
     let own: Vec<_> = nodes
         .iter_mut()
-        .filter(|(name, _)| cluster.is_configured_controller(name))
+        .filter(|(name, node)| cluster.is_configured_controller(name) && !node.changes_role)
         .map(|(_, node)| node)
         .collect();
     if !cluster.assets.cluster.promotes_nodes() || own.iter().any(|node| node.member) {
@@ -103,11 +103,12 @@ async fn stale_nodes(
             let id = cluster.node_id(&node);
             let is_promoted = Role::of_node_name(&node) == Some(Role::Worker)
                 && members::names(&cluster.assets.cluster, cluster.driver.as_ref()).await.contains(&node);
-            let is_controller = is_promoted || Role::of_node_name(&node) == Some(Role::Controller);
+            let is_counted = Role::of_node_name(&node) == Some(Role::Controller);
+            let may_vote = async || is_counted && !members::has_left(cluster, &node).await;
             let (container, member) = match cluster.driver.state(&id).await {
                 // etcd still counts on the controller of a lost machine, or of one that has lost its disk.
-                Ok(ContainerState::Absent) => (ContainerState::Absent, is_controller),
-                Err(error) if error.is_unreachable() => (ContainerState::Stopped, is_controller),
+                Ok(ContainerState::Absent) => (ContainerState::Absent, may_vote().await),
+                Err(error) if error.is_unreachable() => (ContainerState::Stopped, may_vote().await),
                 found => (found?, cluster.driver.get(&id, Utf8Path::new(ETCD_JOINED_FILE)).await?.is_some()),
             };
             if container != ContainerState::Running {
@@ -149,6 +150,9 @@ async fn observe_node(
         }
     };
     let config = get(NODE_CONFIG).await?.and_then(|text| format::read::<NodeConfig>(&text).ok());
+    let is_counted = cluster.assets.cluster.counts_as_controller(node);
+    let was_demoted = is_counted && config.as_ref().is_some_and(|config| config.controller.is_none());
+    let changes_role = is_counted && was_demoted != (node.role == Role::Worker);
     let moves = config.is_some_and(|config| config.address != node.address);
     if moves && container == ContainerState::Running {
         outdated.push("its address".into());
@@ -196,14 +200,25 @@ async fn observe_node(
     for (path, _) in cluster.assets.temporary_manifests() {
         temporary = temporary || get(&path).await?.is_some();
     }
-    let member = get(ETCD_JOINED_FILE).await?.is_some();
+    // A demoted node deletes the file only when it starts.
+    let member = !was_demoted && get(ETCD_JOINED_FILE).await?.is_some();
     // Checkpoints contain the address.
     let mut checkpoints = !moves;
     for component in COMPONENTS {
         let record = get(&format!("{CHECKPOINTS_DIR}/{component}/{CURRENT}/{RECORD}")).await?;
         checkpoints = checkpoints && record.is_some();
     }
-    Ok(NodeSeen { container, outdated, update, stale_files, missing_images, temporary, member, checkpoints })
+    Ok(NodeSeen {
+        container,
+        outdated,
+        update,
+        stale_files,
+        missing_images,
+        temporary,
+        member,
+        checkpoints,
+        changes_role,
+    })
 }
 
 /// An API that rejects the configuration is an error, not an unknown API.

@@ -24,6 +24,7 @@ use crate::event::{Event, Listener};
 use crate::execute::{ExecuteError, Executor, require_manager};
 use crate::observe::{ObserveError, observe};
 use crate::remote::{self, RemoteError};
+use crate::roles::{self, RoleError};
 use crate::settings::{self, SettingError};
 
 /// How many differences an error lists.
@@ -73,6 +74,8 @@ pub enum ReconcileError {
     LabelInUse { label: ControllerLabel, node: String },
     #[error("{} joined with `--controller`, and may know another label than `{label}`", .nodes.join(", "))]
     LabelOfJoined { label: ControllerLabel, nodes: Vec<String> },
+    #[error(transparent)]
+    Role(#[from] RoleError),
     #[error(transparent)]
     Setting(#[from] SettingError),
     /// The plan breaks a rule of [`lint`].
@@ -171,6 +174,7 @@ pub async fn decide(
         require_manager(cluster).await?;
     }
     check_label(cluster, &observed).await?;
+    roles::check(cluster, directory, &observed, named).await?;
     settings::check(cluster, &observed).await?;
     let plan = plan(&Desired { cluster: &cluster.assets.cluster, objects: &objects, named }, &observed);
     if let Some(note) = lint(&plan, &observed).into_iter().next() {

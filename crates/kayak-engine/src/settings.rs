@@ -1,25 +1,19 @@
 //! Refuses settings that an existing cluster cannot take over, before anything changes.
 
-use std::time::Duration;
-
 use camino::{Utf8Path, Utf8PathBuf};
-use futures::StreamExt as _;
 use kayak_core::assets::Content;
 use kayak_core::cluster::Node;
 use kayak_core::config::{Config, RefusedChange};
 use kayak_core::format;
 use kayak_core::names::ETCD;
-use kayak_core::node::{Member, MemberStatus, NodeConfig};
+use kayak_core::node::{Member, NodeConfig};
 use kayak_core::paths::{CA_FILE, CLUSTER_CONFIG, MANIFEST_DIR, NODE_CONFIG, SECRETS_DIR};
 use kayak_core::plan::{Check, ContainerState, Observed};
 
 use crate::cluster::ClusterHandle;
 use crate::driver::DriverError;
 use crate::execute::{ExecuteError, remove_member};
-use crate::volumes;
-
-/// The timeout of an agent's status.
-const TIMEOUT: Duration = Duration::from_secs(2);
+use crate::{members, volumes};
 
 #[derive(Debug, thiserror::Error)]
 pub enum SettingError {
@@ -83,7 +77,7 @@ pub(crate) async fn check(cluster: &ClusterHandle, seen: &Observed) -> Result<()
         if !changes(&node.name, &manifest) || !seen.holding.contains(&Check::Member(node.name.clone())) {
             continue;
         }
-        let Some(member) = member(cluster, &node.name).await else { continue };
+        let Some(member) = members::status(cluster, &node.name).await else { continue };
         if let Some(quota) = quota(files.get(&manifest)).filter(|quota| member.db_size >= *quota) {
             return Err(SettingError::Quota { size: member.db_size, quota });
         }
@@ -140,10 +134,4 @@ fn quota(manifest: Option<&&Content>) -> Option<u64> {
     let text = String::from_utf8_lossy(text);
     let (_, value) = text.split_once("--quota-backend-bytes=")?;
     value.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
-}
-
-async fn member(cluster: &ClusterHandle, node: &str) -> Option<MemberStatus> {
-    let mut reported = Box::pin(cluster.agent(node));
-    let status = tokio::time::timeout(TIMEOUT, reported.next()).await.ok()??.ok()?;
-    status.etcd.clone()
 }

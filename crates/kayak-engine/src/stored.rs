@@ -1,21 +1,23 @@
-//! Finds the configuration that a cluster was last brought up with.
+//! Finds what a cluster says about its own desired state: the configuration that it was last brought up with, and roles.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use camino::Utf8Path;
 use kayak_core::access::configuration;
 use kayak_core::assets::CLUSTER_FILE;
-use kayak_core::cluster::Role;
+use kayak_core::cluster::{Cluster, Role};
 use kayak_core::names::CLUSTER_CONFIG_KEY;
 use kayak_core::object::{APPLIED, Object};
 use kayak_core::paths::CLUSTER_CONFIG;
-use kayak_core::plan::ContainerState;
+use kayak_core::plan::{ContainerState, node_id};
+use kube::api::ListParams;
 use serde_json::Value;
 
 use crate::api::{self, ApiError};
 use crate::asset_dir::{self, AssetDirError};
-use crate::driver::{Driver, DriverError, reachable_nodes};
+use crate::driver::{Driver, DriverError, NodeId, reachable_nodes};
 
 /// The timeout of the API. The controllers' disks have the same configuration, unless it was edited in the cluster.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -47,25 +49,20 @@ pub async fn configuration_of(
 ) -> Result<Option<Stored>, StoredError> {
     let kept = kept(assets)?;
     let mut on_disk = None;
-    let mut running = false;
-    for (node, state) in reachable_nodes(driver.as_ref(), cluster).await.map_err(StoredError::Node)? {
-        running |= state == ContainerState::Running;
+    let nodes = reachable_nodes(driver.as_ref(), cluster).await.map_err(StoredError::Node)?;
+    for (node, _) in &nodes {
         // A stolen worker could make itself a controller.
-        if Role::of_node_name(&node.name) == Some(Role::Worker) {
+        let by_name = Role::of_node_name(&node.name) != Some(Role::Worker);
+        if !kept.as_ref().map_or(by_name, |kept| kept.controllers.contains(&node.name)) {
             continue;
         }
-        let text = driver.get(&node, CLUSTER_CONFIG.into()).await.map_err(StoredError::Node)?;
+        let text = driver.get(node, CLUSTER_CONFIG.into()).await.map_err(StoredError::Node)?;
         let place = || format!("the disk of `{}`", node.name);
         let found = text.and_then(|text| String::from_utf8(text).ok());
         on_disk = on_disk.or_else(|| found.map(|text| (text, place())));
     }
-    if running {
-        match tokio::time::timeout(TIMEOUT, in_cluster(assets)).await {
-            Ok(Ok(Some(object))) => return Ok(Some(of_cluster(&object, kept.as_ref()))),
-            Ok(Ok(None)) => {}
-            Ok(Err(error)) => tracing::debug!("failed to read the configuration from the API: {error}"),
-            Err(_) => tracing::debug!("the API did not return the configuration in time"),
-        }
+    if let Some(object) = ask_api(&nodes, assets, in_cluster).await.flatten() {
+        return Ok(Some(of_cluster(&object, kept.as_ref())));
     }
     let source = kept.map(|kept| kept.source);
     Ok(match on_disk {
@@ -81,11 +78,44 @@ pub async fn configuration_of(
     })
 }
 
+/// Returns the nodes that their labels demote. `kept` is the cluster in `assets`; without an API its roles stay.
+pub async fn demoted(
+    driver: &dyn Driver,
+    kept: &Cluster,
+    assets: &Utf8Path,
+) -> Result<BTreeSet<String>, StoredError> {
+    if kept.nodes.iter().filter(|node| kept.counts_as_controller(node)).count() < 2 {
+        return Ok(kept.demoted());
+    }
+    let list = async |client| {
+        let id = node_id("");
+        let listed = api::handle(&client, &id).list(&ListParams::default()).await;
+        let objects = listed.map_err(ApiError::object("list", &id))?.into_iter();
+        Ok(objects.filter_map(|node| Some((node.metadata.name.clone()?, api::whole(node)))).collect())
+    };
+    let nodes = reachable_nodes(driver, kept.name()).await.map_err(StoredError::Node)?;
+    Ok(kept.demoted_by(&ask_api(&nodes, assets, list).await.unwrap_or_default()))
+}
+
+/// Returns `None` if the API does not answer. Without a running node, its addresses may belong to another network.
+async fn ask_api<T>(
+    nodes: &[(NodeId, ContainerState)],
+    assets: &Utf8Path,
+    ask: impl AsyncFnOnce(kube::Client) -> Result<T, ApiError>,
+) -> Option<T> {
+    nodes.iter().find(|(_, state)| *state == ContainerState::Running)?;
+    let kubeconfig = std::fs::read_to_string(asset_dir::kubeconfig(assets)).ok()?;
+    let answer = tokio::time::timeout(TIMEOUT, async { ask(api::client(&kubeconfig).await?).await }).await;
+    let answer = answer.inspect_err(|_| tracing::debug!("the API did not answer in time")).ok()?;
+    answer.inspect_err(|error| tracing::debug!("failed to ask the API: {error}")).ok()
+}
+
 /// The configuration in the assets on this machine.
 struct Kept {
     source: String,
     /// The digest of the object to apply.
     stamp: Option<String>,
+    controllers: BTreeSet<String>,
 }
 
 fn kept(assets: &Utf8Path) -> Result<Option<Kept>, StoredError> {
@@ -96,7 +126,8 @@ fn kept(assets: &Utf8Path) -> Result<Option<Kept>, StoredError> {
     let objects = kept.objects().unwrap_or_default();
     let object = objects.iter().find(|object| object.id() == configuration());
     let stamp = object.and_then(|object| Object::stamp(object.value())).map(str::to_owned);
-    Ok(Some(Kept { source: kept.cluster.source, stamp }))
+    let controllers = kept.cluster.controllers().map(|node| node.name.clone()).collect();
+    Ok(Some(Kept { controllers, source: kept.cluster.source, stamp }))
 }
 
 /// If the digests are equal, the kept configuration was applied, and another text in the cluster is a newer edit.
@@ -115,9 +146,7 @@ struct InCluster {
     stamp: Option<String>,
 }
 
-async fn in_cluster(assets: &Utf8Path) -> Result<Option<InCluster>, ApiError> {
-    let Ok(kubeconfig) = std::fs::read_to_string(asset_dir::kubeconfig(assets)) else { return Ok(None) };
-    let client = api::client(&kubeconfig).await?;
+async fn in_cluster(client: kube::Client) -> Result<Option<InCluster>, ApiError> {
     let id = configuration();
     let Some(object) = api::get(&client, &id).await? else { return Ok(None) };
     let text = object.data["data"].get(CLUSTER_CONFIG_KEY).and_then(Value::as_str);
@@ -131,7 +160,11 @@ mod tests {
 
     #[test]
     fn interrupted_runs_are_distinguished_from_edits() {
-        let kept = |source: &str, stamp: &str| Kept { source: source.into(), stamp: Some(stamp.into()) };
+        let kept = |source: &str, stamp: &str| Kept {
+            source: source.into(),
+            stamp: Some(stamp.into()),
+            controllers: BTreeSet::new(),
+        };
         let unapplied = |kept: &Kept| {
             let found = InCluster { text: "old".into(), stamp: Some("of old".into()) };
             of_cluster(&found, Some(kept)).unapplied

@@ -7,11 +7,11 @@ use std::sync::LazyLock;
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_backup::{Recipients, Store};
 use kayak_core::access::configuration;
-use kayak_core::assets::{Assets, CLUSTER_FILE, Edited};
+use kayak_core::assets::{Assets, Edited};
 use kayak_core::cluster::{Cluster, Images};
 use kayak_core::config::{Config, Counts, DriverName, RegistrySettings};
 use kayak_core::pki::{Authority, KeyStore, Pair, RegistryKeys, Secret};
-use kayak_core::plan::Named;
+use kayak_core::plan::{Named, node_id};
 use kayak_engine::stored::{self, Stored};
 use kayak_engine::{asset_dir, keystore};
 
@@ -94,31 +94,36 @@ impl Configuration {
         let facts = cx.driver().facts().await?;
         let images = images(self.config.kubernetes.as_deref())?;
         let cluster = Cluster::resolve(self.config.clone(), &self.source, images, &facts)?;
-        let kept = asset_dir::read_cluster(&cx.dirs.assets(&self.config.name))?;
-        Ok(
-            match kept.filter(|kept| kept.machines.is_empty()).and_then(|kept| kept.nodes.into_iter().next())
-            {
-                Some(first) => cluster.with_first_node(&first.name),
-                None => cluster,
-            },
-        )
+        let Some(kept) = asset_dir::read_cluster(&cx.dirs.assets(&self.config.name))? else {
+            return Ok(cluster);
+        };
+        let cluster = match kept.nodes.first().filter(|_| kept.machines.is_empty()) {
+            Some(first) => cluster.with_first_node(&first.name),
+            None => cluster,
+        };
+        Ok(cluster.with_demoted(&kept.demoted())?)
     }
 
     /// Renders the assets with the keys of a directory, and issues missing ones. Writes nothing.
     pub async fn render(&self, cx: &Context, keys_in: &Utf8Path) -> Result<Rendering, CommandError> {
-        cx.choose(&self.config.name, Some(&self.config))?;
+        let cluster = self.resolve(cx).await?;
         let images = asset_dir::read_cluster(keys_in)?.map(|cluster| cluster.images);
-        self.render_with(cx, asset_dir::read_keys(keys_in)?, images.as_ref()).await
+        self.render_cluster(cx, cluster, asset_dir::read_keys(keys_in)?, images.as_ref())
+    }
+
+    /// Renders the assets with the keys of a backup.
+    pub async fn render_with(&self, cx: &Context, keys: KeyStore) -> Result<Rendering, CommandError> {
+        self.render_cluster(cx, self.resolve(cx).await?, keys, None)
     }
 
     /// `images` are those that the cluster refers to so far.
-    pub async fn render_with(
+    fn render_cluster(
         &self,
         cx: &Context,
+        mut cluster: Cluster,
         mut keys: KeyStore,
         images: Option<&Images>,
     ) -> Result<Rendering, CommandError> {
-        let mut cluster = self.resolve(cx).await?;
         cluster.images = cx.images_by_digest(cluster.images, images);
         keys.registries = self.registries(&keys.registries)?;
         keys.s3_credentials = self.backup_credentials(&keys)?;
@@ -192,16 +197,24 @@ impl Configuration {
         self.config.registries.iter().map(registry).collect()
     }
 
-    /// Renders the assets of the cluster that the configuration names, with its keys. Manual edits of its assets are kept,
-    /// unless `named` reverts them; then they are removed from `named`, so that only objects remain.
+    /// Renders the assets of the cluster that the configuration names, with its keys. Manual edits of its assets and of its
+    /// controllers' labels are kept, unless `named` reverts them; files are then removed from `named`, so that only objects remain.
     pub async fn render_kept(&self, cx: &Context, named: &mut Named) -> Result<Rendering, CommandError> {
         let kept = cx.dirs.assets(&self.config.name);
-        let mut rendering = self.render(cx, &kept).await?;
+        let mut cluster = self.resolve(cx).await?;
+        let before = asset_dir::read_cluster(&kept)?;
+        if let Some(before) = &before {
+            let mut demoted = stored::demoted(&*cx.driver(), before, &kept).await?;
+            demoted.retain(|node| !named.revert.iter().any(|name| node_id(node).is_called(name)));
+            cluster = cluster.with_demoted(&demoted)?;
+        }
+        let images = before.as_ref().map(|before| &before.images);
+        let mut rendering = self.render_cluster(cx, cluster, asset_dir::read_keys(&kept)?, images)?;
         let edited: Edited = asset_dir::edited(&kept)?;
         let (reverted, edited): (Edited, Edited) =
             edited.into_iter().partition(|(path, _)| named.revert.contains(path));
         named.revert.retain(|name| !reverted.contains_key(name));
-        if self.given && kept.join(CLUSTER_FILE).exists() {
+        if self.given && before.is_some() {
             named.revert.insert(configuration().to_string());
         }
         rendering.assets.keep(&edited);

@@ -19,6 +19,7 @@ use kayak_engine::images::ImageError;
 use kayak_engine::join::{AuthorityError, JoinError};
 use kayak_engine::keystore::KeyError;
 use kayak_engine::reconcile::ReconcileError;
+use kayak_engine::roles::RoleError;
 use kayak_engine::settings::SettingError;
 
 use crate::atomic_write::FileError;
@@ -106,6 +107,11 @@ fn advise(error: &(dyn Error + Send + Sync + 'static)) -> (Kind, Vec<String>) {
     }
     if let Some(advice) = crate::machines::advice(error) {
         return advice;
+    }
+    if matches!(error.downcast_ref(), Some(ResolveError::AllDemoted(_))) {
+        let hint =
+            "label one of them, and run `kayak up` with the present configuration first; nothing was changed";
+        return (Kind::Usage, vec![hint.into()]);
     }
     if error.is::<ResolveError>() {
         let hints = [
@@ -204,9 +210,10 @@ fn reconcile(error: &ReconcileError) -> (Kind, Vec<String>) {
         }
         ReconcileError::Bundle(error) => return advise(error.as_ref()),
         ReconcileError::Execute(error) => return advise(error),
-        ReconcileError::LostKey { .. } => {
-            (Kind::Failed, "restore it from a backup: with a new one, the cluster's data could not be read")
-        }
+        ReconcileError::LostKey { .. } => (
+            Kind::Failed,
+            "restore it from a backup, or with `kayak admin import`: with a new one, the cluster's data could not be read",
+        ),
         ReconcileError::Misnamed(Misnamed::Nothing { .. }) => {
             (Kind::Usage, "`kayak plan` lists edits, and objects that are no longer in the configuration")
         }
@@ -223,6 +230,15 @@ fn reconcile(error: &ReconcileError) -> (Kind, Vec<String>) {
             Kind::Usage,
             "remove them with `kayak node remove NAME`, change the label, and let them join again",
         ),
+        ReconcileError::Role(
+            RoleError::Promotes(node) | RoleError::OtherLabel(node) | RoleError::Last(node),
+        ) => {
+            let hint = format!("first make it a controller again: `kayak up --revert node/{node}`");
+            return (Kind::Usage, vec![hint, "nothing was changed".into()]);
+        }
+        ReconcileError::Role(RoleError::Assets(_) | RoleError::Api(_)) => {
+            (Kind::Failed, "run the command again")
+        }
         ReconcileError::Setting(SettingError::Refused(_) | SettingError::OtherCa(_)) => {
             (Kind::Usage, "restore the setting, or create a cluster with another `name`")
         }

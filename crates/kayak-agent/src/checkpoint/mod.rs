@@ -303,13 +303,16 @@ fn is_leaving(config: &NodeConfig) -> bool {
     candidate.is_some_and(|role| fs::read(&role.acting_file).is_ok_and(|content| content == LEAVING))
 }
 
-/// Removes all checkpoints, with their secrets, from a node that stops being a controller.
+/// Removes a component's checkpoint, with its secrets, from a node that stops being a controller.
+pub(crate) fn remove(component: &str) -> io::Result<()> {
+    [manifest(component), reserve::placeholder(component)].iter().try_for_each(|pod| files::remove(pod))?;
+    Store::of_component(Path::new(CHECKPOINTS_DIR).join(component)).remove()
+}
+
 fn remove_all(status_store: &StatusStore) {
     let mut is_done = true;
     for component in COMPONENTS {
-        let store = Store::of_component(Path::new(CHECKPOINTS_DIR).join(component));
-        let pods = [manifest(component), reserve::placeholder(component)];
-        match pods.iter().try_for_each(|pod| files::remove(pod)).and_then(|()| store.remove()) {
+        match remove(component) {
             Ok(()) => status_store.resolved(&subject(component)),
             Err(error) => {
                 is_done = false;

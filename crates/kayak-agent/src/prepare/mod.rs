@@ -3,6 +3,7 @@
 //! Each agent prepares the node when it starts, so that all steps may be repeated.
 
 mod cgroups;
+mod demoted;
 mod files;
 mod memory;
 mod mounts;
@@ -19,6 +20,7 @@ pub(crate) fn run(config: &NodeConfig) -> io::Result<()> {
     mounts::prepare()?;
     cgroups::prepare()?;
     files::prepare(config)?;
+    demoted::prepare(config)?;
     memory::prepare()?;
     sysctls::prepare(&config.sysctls)
 }

@@ -59,6 +59,8 @@ pub enum ResolveError {
         "`network.loadBalancer.addresses` contains {address}, the address of `{name}`; use free ones of its network"
     )]
     InPool { address: IpAddr, name: String },
+    #[error("no controller would be left: {} lost the label of controllers", .0.join(", "))]
+    AllDemoted(Vec<String>),
 }
 
 fn candidates(interfaces: &[String]) -> String {

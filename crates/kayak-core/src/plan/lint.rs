@@ -169,7 +169,11 @@ pub fn lint(plan: &Plan, seen: &Observed) -> Vec<Violation> {
                         found.push(Violation::TemporaryRemovedTooEarly { node: node.clone() });
                     }
                 }
-                Step::Apply(_) | Step::Revert(_) | Step::Delete(_) | Step::Drain(_)
+                Step::Apply(_)
+                | Step::Revert(_)
+                | Step::Delete(_)
+                | Step::Drain(_)
+                | Step::DeleteInstances(_)
                     if !api_seen && !holding.contains(&Check::ApiServes) =>
                 {
                     found.push(Violation::AppliesWithoutApi);
@@ -193,6 +197,7 @@ pub fn lint(plan: &Plan, seen: &Observed) -> Vec<Violation> {
                 | Step::PrepareNetwork
                 | Step::CreateNode(_)
                 | Step::Drain(_)
+                | Step::DeleteInstances(_)
                 | Step::Uncordon(_)
                 | Step::InstallKayak(_)
                 | Step::UpdateNode(_)

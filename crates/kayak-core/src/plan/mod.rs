@@ -10,6 +10,7 @@ mod planner;
 mod recover;
 mod remove;
 mod restart;
+mod role;
 mod rollout;
 mod skipped;
 mod waits;

@@ -73,6 +73,9 @@ pub struct NodeSeen {
     /// Whether the node has a usable checkpoint of each control-plane component, with which its agent restores the
     /// control plane. At another address it has none.
     pub checkpoints: bool,
+    /// Whether a node that `controllers` counts has the files of the other role. A demoted one without files may still have a vote.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub changes_role: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

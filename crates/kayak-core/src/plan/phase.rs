@@ -136,6 +136,8 @@ pub enum Step {
     Drain(String),
     /// Let the node run pods again, unless the user had cordoned it.
     Uncordon(String),
+    /// Delete the controller manager and scheduler of a demoted node. No drain evicts them, and a lost label ends only a DaemonSet's pods.
+    DeleteInstances(String),
     /// Remove the node's etcd member from the cluster.
     RemoveMember(String),
     /// Remove the node's container and files.
@@ -180,6 +182,7 @@ impl Step {
             | Self::Delete(_)
             | Self::HandOver(_)
             | Self::RemoveTemporary(_)
+            | Self::DeleteInstances(_)
             | Self::RemoveMember(_) => None,
         }
     }
@@ -227,6 +230,7 @@ impl fmt::Display for Step {
             Self::RemoveTemporary(node) => write!(f, "remove the temporary control plane from `{node}`"),
             Self::Drain(node) => write!(f, "drain node `{node}`"),
             Self::Uncordon(node) => write!(f, "let `{node}` run pods again"),
+            Self::DeleteInstances(node) => write!(f, "delete controller manager and scheduler on `{node}`"),
             Self::RemoveMember(node) => write!(f, "remove etcd on `{node}` from the cluster"),
             Self::RemoveNode(node) => write!(f, "remove node `{node}` and its files"),
         }

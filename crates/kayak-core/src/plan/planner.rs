@@ -9,7 +9,7 @@ use super::phase::{Phase, PhaseId, Plan, Step};
 use super::restart::{self, restarts_alone, restarts_first};
 use super::rollout::{Rollout, Turn};
 use super::skipped::{self, can_hold};
-use super::{label, recover, remove, waits};
+use super::{label, recover, remove, role, waits};
 use crate::cluster::{Cluster, Node};
 use crate::names::{
     INVITATION_CONFIG_MAP, KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_SCHEDULER, TEMPORARY_PREFIX,
@@ -30,8 +30,8 @@ pub fn plan(desired: &Desired<'_>, seen: &Observed) -> Plan {
     let (inject, parts) = inject(rollout, &later);
     let (passed_on, workloads): (Vec<_>, Vec<_>) =
         parts.into_iter().partition(|id| id.name == INVITATION_CONFIG_MAP);
-    let starting = starting(desired, seen, &core);
-    let (join, remove) = (join(&starting, seen), remove::phase(desired, seen));
+    let starting = starting(rollout, &core);
+    let (join, remove) = (join(rollout, &starting), remove::phase(desired, seen));
     let (rollouts, mut restarts) = (rollout.phases(&workloads, &starting), restart::phases(rollout));
     let mut nodes = recover::nodes(desired, seen).unwrap_or_else(|| nodes(rollout, &core));
     let mut temporary_plane = temporary_plane(desired, &core, temporary);
@@ -42,6 +42,7 @@ pub fn plan(desired: &Desired<'_>, seen: &Observed) -> Plan {
         phases.extend(restarts.drain(..).map(|phase| Phase { id: PhaseId::Rollout, ..phase }));
     }
     phases.extend(rollouts);
+    phases.extend(role::phases(rollout, &core));
     phases.extend([
         join,
         self_hosted(desired),
@@ -144,7 +145,8 @@ fn nodes(rollout: Rollout<'_>, core: &[&Node]) -> Phase {
         steps.extend(rollout.files(node, Turn::First));
     }
     let is_new = !cluster.controllers().any(|node| is_member(node, seen));
-    for node in core {
+    let leaving = cluster.nodes.iter().filter(|node| role::still_votes(rollout, node));
+    for node in core.iter().copied().chain(leaving) {
         if restarts_first(cluster, node, seen) {
             steps.push(Step::StopNode(node.name.clone()));
         }
@@ -168,16 +170,20 @@ fn nodes(rollout: Rollout<'_>, core: &[&Node]) -> Phase {
 
 /// Nodes without the cluster's state start once the API answers: a kubelet that finds none retries less and less
 /// often.
-fn starting<'a>(desired: &Desired<'a>, seen: &Observed, core: &[&Node]) -> Vec<&'a Node> {
-    let starts = |node: &Node| seen.is_down(&node.name) || recover::resets(desired, node);
+fn starting<'a>(rollout: Rollout<'a>, core: &[&Node]) -> Vec<&'a Node> {
+    let Rollout { desired, seen, .. } = rollout;
+    let starts = |node: &Node| {
+        seen.is_down(&node.name) || recover::resets(desired, node) || role::changes(rollout, node)
+    };
     desired.cluster.nodes.iter().filter(|node| starts(node) && !core.contains(node)).collect()
 }
 
-fn join(starting: &[&Node], seen: &Observed) -> Phase {
+fn join(rollout: Rollout<'_>, starting: &[&Node]) -> Phase {
     let steps = starting.iter().flat_map(|node| {
         let name = || node.name.clone();
-        let files = Step::write_files(node, seen);
-        [Step::CreateNode(name())].into_iter().chain(files).chain([Step::StartNode(name())])
+        let files = Step::write_files(node, rollout.seen);
+        let uncordon = role::is_drained(rollout, node).then(|| Step::Uncordon(name()));
+        [Step::CreateNode(name())].into_iter().chain(files).chain([Step::StartNode(name())]).chain(uncordon)
     });
     Phase { id: PhaseId::Join, steps: steps.collect(), gate: Vec::new() }
 }

@@ -91,7 +91,12 @@ pub(super) fn etcd<'a>(desired: &Desired<'a>) -> Option<(&'a Node, &'a EtcdData)
 /// Whether the recovery replaces or removes the node's etcd data or volumes, and so stops the node first.
 pub(super) fn resets(desired: &Desired<'_>, node: &Node) -> bool {
     etcd(desired).is_some()
-        && (node.role == Role::Controller || volumes(desired).any(|(to, _)| *to == node.name))
+        && (may_have_data(desired, node) || volumes(desired).any(|(to, _)| *to == node.name))
+}
+
+/// A demotion may have been interrupted.
+fn may_have_data(desired: &Desired<'_>, node: &Node) -> bool {
+    node.role == Role::Controller || desired.cluster.is_demoted(node)
 }
 
 fn volumes<'a>(desired: &Desired<'a>) -> impl Iterator<Item = &'a (String, Utf8PathBuf)> {
@@ -132,7 +137,8 @@ pub(super) fn nodes(desired: &Desired<'_>, seen: &Observed) -> Option<Phase> {
     let exists = |node: &&Node| {
         seen.nodes.get(&node.name).is_some_and(|seen| seen.container != ContainerState::Absent)
     };
-    let others = desired.cluster.controllers().filter(|other| other.name != node.name).filter(exists);
+    let others = desired.cluster.nodes.iter().filter(|other| other.name != node.name);
+    let others = others.filter(|other| may_have_data(desired, other)).filter(exists);
     // The node's disk may be lost, so its container is created again.
     steps.extend(others.flat_map(|other| {
         let node = other.name.clone();

@@ -4,9 +4,9 @@ use super::check::Check;
 use super::observed::{ContainerState, Fact, Observed, Update};
 use super::phase::{Phase, PhaseId, Step};
 use super::planner::{api_server_on, is_control_plane};
-use super::recover;
 use super::rollout::{Rollout, Turn};
 use super::skipped::can_hold;
+use super::{recover, role};
 use crate::cluster::{Cluster, Node, Role};
 
 /// Whether a running node has to restart for new settings.
@@ -51,6 +51,7 @@ pub(super) fn phases(rollout: Rollout<'_>) -> Vec<Phase> {
     let nodes = cluster.nodes.iter();
     let nodes = nodes
         .filter(|node| !restarts_alone(cluster, node, seen) && !recover::resets(rollout.desired, node))
+        .filter(|node| !role::changes(rollout, node))
         .map(|node| Phase {
             id: PhaseId::Restart,
             steps: steps(rollout, node),

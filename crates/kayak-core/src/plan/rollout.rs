@@ -6,9 +6,9 @@ use super::check::Check;
 use super::desired::Desired;
 use super::observed::{ApiSeen, Fact, ObjectSeen, Observed};
 use super::phase::{Phase, PhaseId, Step};
-use super::recover;
 use super::restart::{restarts, update};
 use super::skipped::can_hold;
+use super::{recover, role};
 use crate::cluster::{Node, Role};
 use crate::host::is_of_units;
 use crate::join::control::MEMBER_FILE;
@@ -49,7 +49,8 @@ pub(super) struct Rollout<'a> {
 impl Rollout<'_> {
     /// Writes a node's changed files whose turn it is.
     pub(super) fn files(self, node: &Node, turn: Turn) -> Option<Step> {
-        let stale = self.seen.nodes.get(&node.name).map(|seen| seen.stale_files.as_slice());
+        let stale = self.seen.nodes.get(&node.name).filter(|_| !role::changes(self, node));
+        let stale = stale.map(|seen| seen.stale_files.as_slice());
         let paths = stale.unwrap_or_default().iter().filter(|path| self.turn(node, path) == turn);
         let paths: Vec<_> = paths.cloned().collect();
         (!paths.is_empty()).then(|| Step::WriteFiles { node: node.name.clone(), paths })

@@ -20,7 +20,10 @@ pub(crate) struct Fleet {
 impl Fleet {
     /// Nothing was ever created.
     pub(crate) fn absent(yaml: &str) -> Self {
-        let assets = assets(yaml);
+        Self::of(assets(yaml))
+    }
+
+    fn of(assets: Assets) -> Self {
         let objects = assets.objects().unwrap().iter().map(Object::id).collect();
         let nodes = assets.cluster.nodes.iter().map(|node| {
             let stale_files = assets.node_files(&node.name).into_keys().collect();
@@ -32,7 +35,11 @@ impl Fleet {
 
     /// The observed state is the desired one.
     pub(crate) fn healthy(yaml: &str) -> Self {
-        let mut fleet = Self::absent(yaml);
+        Self::healthy_with(assets(yaml))
+    }
+
+    pub(crate) fn healthy_with(assets: Assets) -> Self {
+        let mut fleet = Self::of(assets);
         fleet.set_nodes(ContainerState::Running);
         let objects = fleet.objects.iter().map(|id| (id.clone(), present(&[], &[]))).collect();
         fleet.seen.api = Fact::Known(ApiSeen { objects, ..ApiSeen::default() });
@@ -103,6 +110,7 @@ pub(crate) fn node_seen(container: ContainerState, member: bool) -> NodeSeen {
         temporary: false,
         member,
         checkpoints: false,
+        changes_role: false,
     }
 }
 

@@ -1,5 +1,7 @@
 //! Evaluates the plan's checks against the collected answers.
 
+use std::collections::BTreeMap;
+
 use kayak_core::cluster::Cluster;
 use kayak_core::fix::Fix;
 use kayak_core::node::Status;
@@ -118,7 +120,7 @@ fn evaluate(
             let node = ready(answers)?.nodes.known()?.get(name);
             Ok(crate::programs::updated(node, &cluster.images.kubernetes_version).into())
         }
-        Check::NodeReady(name) => Ok(node(cluster, name, ready(answers)?.nodes.known()?.get(name))),
+        Check::NodeReady(name) => Ok(node(cluster, name, ready(answers)?.nodes.known()?)),
     }
 }
 
@@ -134,17 +136,30 @@ fn checkpoints(status: &Status, answers: &Answers) -> Verdict {
     checkpoints_idle(&status)
 }
 
-/// Evaluates a Node. If it was deleted, the kubelet creates another one without the label of controllers, and no component
-/// of the control plane is scheduled to it.
-fn node(cluster: &Cluster, name: &str, object: Option<&Value>) -> Finding {
-    let label = &cluster.config.controller_label;
-    let lacks_label =
-        |object: &Value| object["metadata"]["labels"][label.name.as_str()] != label.value.as_str();
-    if cluster.controllers().any(|node| node.name == name) && object.is_some_and(lacks_label) {
-        let verdict = Verdict::NotYet(format!("its Node object has no label `{label}`"));
-        return Finding { verdict, fixes: vec![Fix::up()] };
-    }
-    node_ready(cluster, object).into()
+/// Evaluates a Node, and compares its label with its role.
+fn node(cluster: &Cluster, name: &str, objects: &BTreeMap<String, Value>) -> Finding {
+    let (label, object) = (&cluster.config.controller_label, objects.get(name));
+    let has_label = object.map(|it| it["metadata"]["labels"][label.name.as_str()] == label.value.as_str());
+    let is_controller = cluster.controllers().any(|node| node.name == name);
+    let revert = Fix::revert(&format!("node/{name}"));
+    let (reason, fixes) = match has_label {
+        Some(false) if is_controller && cluster.demoted_by(objects).contains(name) => {
+            (format!("it has lost the label `{label}`, so `kayak up` makes it a worker"), vec![revert])
+        }
+        Some(false) if is_controller => {
+            // If it was deleted, its kubelet has created another one. An edit of the last controller's label has to be reverted.
+            let is_edited = object.and_then(Object::stamp).is_some();
+            (
+                format!("its Node object has no label `{label}`"),
+                vec![if is_edited { revert } else { Fix::up() }],
+            )
+        }
+        Some(true) if cluster.demoted().contains(name) => {
+            (format!("it has the label `{label}`, but is no controller yet"), vec![Fix::up()])
+        }
+        Some(_) | None => return node_ready(cluster, object).into(),
+    };
+    Finding { verdict: Verdict::NotYet(reason), fixes }
 }
 
 fn by_agent(answers: &Answers, node: &str, evaluate: &dyn Fn(&Status) -> Finding) -> Result<Finding, String> {

@@ -161,7 +161,7 @@ async fn render(
         keystore::add_signing_key(&mut keys)?;
         // It runs as root, and anyone who has the public key can write a backup.
         report::note(&format!("the cluster is created with this configuration:\n{}", configuration.source));
-        return configuration.render_with(cx, keys, None).await;
+        return configuration.render_with(cx, keys).await;
     }
     if own.pairs.get(Authority::Kubernetes.id()) != backup.keys.pairs.get(Authority::Kubernetes.id()) {
         report::note(
@@ -169,7 +169,7 @@ async fn render(
         );
     }
     let keys = backup.manifest.origin.merge_keys(&backup.keys, name, own)?;
-    let mut rendering = configuration.render_with(cx, keys, None).await?;
+    let mut rendering = configuration.render_with(cx, keys).await?;
     rendering.assets.keep(&asset_dir::edited(&kept)?);
     Ok(rendering)
 }

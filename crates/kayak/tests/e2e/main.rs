@@ -202,6 +202,8 @@ const OWN_CLUSTER_SOAK: Scenarios<fn()> = scenarios![
     takeover::controllers_that_joined_move_to_other_addresses,
     // `joining::machine_joins_…` promotes a node in the same way, and the planner's tests have a promoted worker.
     promotion::workers_are_controllers_while_they_have_the_label,
+    // `kayak-core/tests/planning/roles.rs`.
+    promotion::controllers_are_workers_while_they_lack_the_label,
     // `joining` and `host_network` have both families, the latter with IPv6 first.
     ip_families::dual_stack_cluster_works_with_host_gw,
     ip_families::ipv6_can_be_the_primary_family,

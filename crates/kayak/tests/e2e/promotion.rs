@@ -1,6 +1,8 @@
-//! The label promotes and demotes configured workers.
+//! The label promotes and demotes configured nodes.
 
-use crate::cluster::{Cluster, FIRST, eventually};
+use std::process::Command;
+
+use crate::cluster::{Cluster, FIRST, empty_directory, eventually, succeed};
 use crate::settings::with_etcd_flag;
 use crate::status::wait_until_healthy;
 
@@ -74,4 +76,49 @@ pub fn workers_are_controllers_while_they_have_the_label() {
     cluster.kayak(&["up", "--config", cluster.config(), "--remove", "node/worker-1", "--yes"]);
     assert_members(1);
     cluster.kayak(&["node", "reboot", FIRST]);
+}
+
+pub fn controllers_are_workers_while_they_lack_the_label() {
+    const LABEL: &str = "node-role.kubernetes.io/control-plane";
+    let cluster = Cluster::new("e2e-demotion", 47, "controllers: 3\n");
+    let assert_members = |count| {
+        wait_until_healthy(&cluster);
+        assert_eq!(cluster.agent_status("controller-1").etcd.unwrap().members.len(), count);
+        cluster.assert_plan_is_empty();
+    };
+    cluster.up();
+    cluster.script(FIRST, "mkdir -p /var/volumes/kept");
+    let before = empty_directory("before-demotion").join("assets").display().to_string();
+    succeed(Command::new("cp").arg("-a").arg(cluster.directory().join("assets")).arg(&before));
+    cluster.kubectl(&["label", "node", FIRST, &format!("{LABEL}-")]);
+    cluster.expect(1, &["status"], &["`kayak up` makes it a worker", "--revert node/controller-0"]);
+    cluster.kayak(&["up"]);
+    assert_members(2);
+    let private = "grep -rl 'PRIVATE KEY' /etc/kubernetes /var/lib/kayak; ls -d /var/lib/etcd /var/volumes/*";
+    assert_eq!(cluster.script(FIRST, &format!("({private}) 2>/dev/null; true")).trim(), "/var/volumes/kept");
+    let on_first = format!("--field-selector=spec.nodeName={FIRST}");
+    let pods = cluster.kube_system(&["get", "pods", "-o", "name", &on_first]);
+    assert!(!["etcd", "apiserver", "manager", "scheduler"].iter().any(|it| pods.contains(it)), "{pods}");
+
+    // The node stays a worker with old assets, without an API, and whatever happens to its object.
+    cluster.expect(2, &["start", "--assets", &before], &["would give it the keys"]);
+    cluster.kubectl(&["delete", "node", FIRST]);
+    cluster.kayak(&["stop"]);
+    cluster.up();
+    assert_members(2);
+
+    // This demotion is interrupted while the other member still needs the vote.
+    cluster.kubectl(&["label", "node", "controller-2", &format!("{LABEL}-")]);
+    cluster.kayak(&["up", "--until", "inject"]);
+    cluster.cut_power(&[FIRST, "controller-1", "controller-2"]);
+    cluster.kayak(&["resume"]);
+    assert_members(1);
+    cluster.kubectl(&["label", "node", "controller-1", &format!("{LABEL}-")]);
+    cluster.expect(2, &["up"], &["has to stay", "--revert node/controller-1"]);
+    cluster.kayak(&["up", "--revert", "node/controller-1"]);
+    cluster.expect(2, &["up", "--controllers", "1"], &["no controller would be left"]);
+
+    cluster.kubectl(&["label", "node", FIRST, &format!("{LABEL}=")]);
+    cluster.kayak(&["up", "--revert", "node/controller-2"]);
+    assert_members(3);
 }

@@ -67,7 +67,7 @@ pub async fn get(cx: &Context, args: &GetArgs) -> Result<ExitCode, CommandError>
     let (progress, mut sandbox) = (Progress::new(cx.output), backup.sandbox);
     let configuration = reader(&backup.manifest.origin);
     let bundle = cx.bundle(&progress, configuration.config.kubernetes.as_deref())?;
-    let assets = configuration.render_with(cx, backup.keys, None).await?.assets;
+    let assets = configuration.render_with(cx, backup.keys).await?.assets;
     let started = async {
         sandbox.start_etcd(&bundle, &assets.cluster.images.etcd).await?;
         sandbox.start_api_server(&bundle, &assets).await
