@@ -13,7 +13,7 @@ use crate::netns::Netns;
 
 /// What is installed beside the essential packages.
 pub const PACKAGES: &str = "systemd,systemd-sysv,procps,openssh-server,sudo";
-pub const PACKAGES_WITH_OPENRC: &str = "openrc,procps,openssh-server,sudo";
+pub const PACKAGES_WITH_OPENRC: &str = "openrc,mount,procps,openssh-server,sudo";
 const OPENRC_INIT: &str = "sbin/openrc-init";
 
 /// The directory for kayak's cache and state. Both must be on one real file system: nodes link files from the cache, and

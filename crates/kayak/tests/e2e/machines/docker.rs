@@ -112,7 +112,12 @@ pub fn driver_runs_a_cluster_in_the_local_engine() {
     let lan = Lan::new();
     let nas = nas(&lan);
     nas.install_kayak();
-    nas.copy_cache(&nas.root().join("root/.cache/kayak"));
+    let cache = nas.root().join("root/.cache/kayak");
+    nas.copy_cache(&cache);
+    // The local driver has to unpack the bundle, too.
+    for unpacked in ["rootfs", "store"] {
+        fs::remove_dir_all(cache.join(unpacked)).unwrap();
+    }
     let mut image = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/release-image"));
     image.arg(env!("CARGO_BIN_EXE_kayak")).arg(Dirs::from_env().cache.join("bundle"));
     succeed(image.arg("kayak:e2e").arg(nas.root().join("root/image.tar")));
