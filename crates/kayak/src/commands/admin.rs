@@ -11,7 +11,7 @@ use kayak_engine::driver::machines::{CHECKOUT, Record};
 use serde_json::json;
 
 use crate::backup::{ask_passphrase, new_passphrase, read_secret};
-use crate::context::{Context, block_on};
+use crate::context::Context;
 use crate::error::CommandError;
 use crate::preflight::require_root;
 use crate::session::require_own;
@@ -92,7 +92,7 @@ fn import(cx: &Context, file: &Utf8Path, passphrase: Option<&Utf8Path>) -> Resul
     if record.machines.is_empty() {
         require_root()?;
         // Elsewhere, `kayak up` would start a second cluster with the same keys.
-        if block_on(async { Ok(cx.driver().nodes(&name).await?) })?.is_empty() {
+        if !cx.dirs.cluster(&name).exists() {
             return Err(CommandError::usage(format!(
                 "cluster `{name}` has no `machines`, and no nodes on this machine"
             ))

@@ -91,7 +91,12 @@ pub fn controllers_are_workers_while_they_lack_the_label() {
     let before = empty_directory("before-demotion").join("assets").display().to_string();
     succeed(Command::new("cp").arg("-a").arg(cluster.directory().join("assets")).arg(&before));
     cluster.kubectl(&["label", "node", FIRST, &format!("{LABEL}-")]);
-    cluster.expect(1, &["status"], &["`kayak up` makes it a worker", "--revert node/controller-0"]);
+    // For a moment, the API server that ends may answer.
+    eventually("a report of the label", || {
+        let report = cluster.status().0.to_string();
+        let words = ["`kayak up` makes it a worker", "--revert node/controller-0"];
+        if words.iter().all(|it| report.contains(it)) { Ok(()) } else { Err(report) }
+    });
     cluster.kayak(&["up"]);
     assert_members(2);
     let private = "grep -rl 'PRIVATE KEY' /etc/kubernetes /var/lib/kayak; ls -d /var/lib/etcd /var/volumes/*";
