@@ -1,4 +1,4 @@
-//! The loopback address of each control-plane instance.
+//! Control-plane instances: the loopback address of each, and what they say of their readiness.
 
 use std::net::Ipv4Addr;
 
@@ -21,6 +21,11 @@ pub fn address(pod_uid: &str) -> Ipv4Addr {
     let span = (1u32 << (32 - RANGE.prefix_len())) - 2;
     let host = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]) % span + 1;
     Ipv4Addr::from(u32::from(RANGE.addr()) + host)
+}
+
+/// Returns the names of the failed checks in a response to `/readyz`, which has a line such as `[-]etcd failed` for each.
+pub fn failed_checks(response: &str) -> Vec<&str> {
+    response.split("[-]").skip(1).filter_map(|check| check.split_whitespace().next()).collect()
 }
 
 #[cfg(test)]

@@ -16,6 +16,8 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kayak_core::applied::removed_fields;
+use kayak_core::chain::chain;
+use kayak_core::instance::failed_checks;
 use kayak_core::object::{Object, ObjectId};
 use kayak_core::pki::API_SERVER_NAME;
 use kayak_core::plan::Edit;
@@ -286,6 +288,14 @@ async fn retry(
     tracing::debug!(%id, %error, "will be retried");
     tokio::time::sleep(Duration::from_millis(100)).await;
     Ok(())
+}
+
+/// Asks an API server whether it is ready. Of its list of checks, the error has only those that fail.
+pub(crate) async fn ready(client: &kube::Client) -> Result<(), String> {
+    let Err(error) = client.request_text(get_request("/readyz")).await else { return Ok(()) };
+    let text = chain(&error);
+    let failed = failed_checks(&text);
+    Err(if failed.is_empty() { text } else { format!("its check of {} fails", failed.join(", ")) })
 }
 
 /// Returns an object as one value, with its metadata.

@@ -141,14 +141,8 @@ impl ClusterHandle {
 
     /// Asks the API whether it is ready, through the endpoint that clients use.
     pub async fn readyz(&self) -> Result<(), String> {
-        let request = async {
-            let request = http::Request::get("/readyz").body(Vec::new()).map_err(|e| chain(&e))?;
-            self.client.request_text(request).await.map_err(|e| chain(&e))
-        };
-        match tokio::time::timeout(READYZ_TIMEOUT, request).await {
-            Ok(answer) => answer.map(|_| ()),
-            Err(_) => Err("no API server answers".into()),
-        }
+        let answer = tokio::time::timeout(READYZ_TIMEOUT, api::ready(&self.client)).await;
+        answer.unwrap_or_else(|_| Err("no API server answers".into()))
     }
 
     /// Returns the status of a node's agent, now and at every change.

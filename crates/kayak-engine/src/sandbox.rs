@@ -119,10 +119,7 @@ impl Sandbox {
             cluster.server = Some(url.clone());
         }
         let client = api::connect(kubeconfig, None, false).await?;
-        self.wait_for(KUBE_APISERVER, async || {
-            client.request_text(api::get_request("/readyz")).await.is_ok()
-        })
-        .await?;
+        self.wait_for(KUBE_APISERVER, async || api::ready(&client).await.is_ok()).await?;
         Ok((url, client))
     }
 

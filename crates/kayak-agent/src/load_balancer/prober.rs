@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use hyper::StatusCode;
 use kayak_core::chain::chain;
+use kayak_core::instance::failed_checks;
 use tokio::time::{Instant as Deadline, timeout_at};
 
 use super::health::{CheckPolicy, CheckResult, Established, Health};
@@ -170,11 +171,7 @@ fn failed(error: &HttpError) -> CheckResult {
 
 /// Judges by the failed checks that an API server lists in its response.
 fn unready(reason: &str, body: &str) -> CheckResult {
-    let failed: Vec<_> = body
-        .lines()
-        .filter_map(|line| line.strip_prefix("[-]"))
-        .filter_map(|check| check.split_whitespace().next())
-        .collect();
+    let failed = failed_checks(body);
     if failed.is_empty() {
         return CheckResult::NotReady(reason.to_owned());
     }

@@ -21,6 +21,7 @@ use super::certificates::{self, Certificates};
 use super::leases::{self, Renewals};
 use super::problems::{self, Evidence};
 use super::workloads::{self, Workloads};
+use crate::api;
 use crate::cluster::ClusterHandle;
 use crate::driver::{Driver, NodeId};
 
@@ -171,7 +172,7 @@ async fn lists(client: &kube::Client, joined: Option<&str>, objects: &[Object]) 
     let paths =
         ["daemonsets", "deployments"].map(|kind| format!("/apis/apps/v1/namespaces/kube-system/{kind}"));
     let (ready, nodes, daemon_sets, deployments, pods, mut evidence) = tokio::join!(
-        within("the API", TIMEOUT, ready(client)),
+        within("the API", TIMEOUT, api::ready(client)),
         within("the API", TIMEOUT, list(client, &nodes)),
         within("the API", TIMEOUT, list(client, &paths[0])),
         within("the API", TIMEOUT, list(client, &paths[1])),
@@ -206,11 +207,6 @@ async fn lists(client: &kube::Client, joined: Option<&str>, objects: &[Object]) 
         leases: Renewals::new(),
         evidence,
     }
-}
-
-async fn ready(client: &kube::Client) -> Result<(), String> {
-    let request = http::Request::get("/readyz").body(Vec::new()).map_err(|e| chain(&e))?;
-    client.request_text(request).await.map(drop).map_err(|e| chain(&e))
 }
 
 pub(crate) async fn list(client: &kube::Client, path: &str) -> Result<Vec<Value>, String> {
