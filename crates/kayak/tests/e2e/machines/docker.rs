@@ -135,7 +135,7 @@ pub fn driver_runs_a_cluster_in_the_local_engine() {
         let sent = start.elapsed();
         kayak("up --config -");
         record(&format!(
-            "first `up` with `driver: {engine}`: {:.1?}, after {sent:.1?} to send the bundle",
+            "first `up` with `driver: {engine}`: {:.1?}, after {sent:.1?} to send or unpack the bundle",
             start.elapsed().saturating_sub(sent)
         ));
         // Docker's firewall would drop packets between the nodes of the local driver, which preflight refuses.
