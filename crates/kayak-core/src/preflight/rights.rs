@@ -52,7 +52,7 @@ pub(super) fn check(machine: &Machine, found: &mut Findings) {
             "program-missing",
             format!("these programs are not in PATH: {}", machine.missing_programs.join(", ")),
             "kayak starts nodes with them",
-            "install the packages util-linux and coreutils, or busybox",
+            "install the packages util-linux, mount and coreutils, or busybox",
         );
     }
 }
