@@ -1,7 +1,8 @@
 //! Refuses roles that the labels of the counted controllers do not allow, before anything changes.
 
 use camino::Utf8Path;
-use kayak_core::plan::{Named, Observed, node_id};
+use kayak_core::config::ControllerLabel;
+use kayak_core::plan::{ApiSeen, Named, Observed, node_id};
 
 use crate::asset_dir::{self, AssetDirError};
 use crate::cluster::ClusterHandle;
@@ -29,28 +30,19 @@ pub(crate) async fn check(
     named: &Named,
 ) -> Result<(), RoleError> {
     let (desired, api) = (&cluster.assets.cluster, seen.api.known().ok());
-    let (label, field) = (
-        &desired.config.controller_label,
-        format!(".metadata.labels.{}", desired.config.controller_label.name),
-    );
+    let label = &desired.config.controller_label;
     let mut controllers: Vec<_> = desired.controllers().map(|node| node.name.clone()).collect();
     controllers.retain(|node| !named.revert.iter().any(|name| node_id(node).is_called(name)));
-
     // The plan would wait for its API server. `resume` and `recover` start what they can.
-    let mut edits = api.iter().flat_map(|api| api.edits());
-    let unlabelled = edits.find(|(id, edits)| {
-        id.kind == "Node"
-            && controllers.contains(&id.name)
-            && edits.iter().any(|edit| edit.change.field == field)
-    });
-    if let Some((id, _)) = unlabelled.filter(|_| !named.keep_programs && named.recover.is_none()) {
-        return Err(RoleError::Last(id.name.clone()));
+    if let Some(api) = api.filter(|_| !named.keep_programs && named.recover.is_none())
+        && let Some(node) = controllers.iter().find(|node| is_edited(api, node, label))
+    {
+        return Err(RoleError::Last(node.clone()));
     }
-
     let Some(kept) = asset_dir::read_cluster(directory)? else { return Ok(()) };
     let demoted = kept.demoted();
-    if let Some(node) =
-        demoted.union(&desired.demoted()).next().filter(|_| kept.config.controller_label != *label)
+    if kept.config.controller_label != *label
+        && let Some(node) = demoted.union(&desired.demoted()).next()
     {
         return Err(RoleError::OtherLabel(node.clone()));
     }
@@ -60,4 +52,10 @@ pub(crate) async fn check(
         controllers.retain(|node| !labelled.contains(node));
     }
     controllers.pop().map_or(Ok(()), |node| Err(RoleError::Promotes(node)))
+}
+
+/// Whether a user has removed or changed a label that kayak gives a node.
+fn is_edited(api: &ApiSeen, node: &str, label: &ControllerLabel) -> bool {
+    let (id, field) = (node_id(node), format!(".metadata.labels.{}", label.name));
+    api.edits().any(|(edited, edits)| *edited == id && edits.iter().any(|edit| edit.change.field == field))
 }

@@ -109,9 +109,10 @@ fn advise(error: &(dyn Error + Send + Sync + 'static)) -> (Kind, Vec<String>) {
         return advice;
     }
     if matches!(error.downcast_ref(), Some(ResolveError::AllDemoted(_))) {
-        let hint =
-            "label one of them, and run `kayak up` with the present configuration first; nothing was changed";
-        return (Kind::Usage, vec![hint.into()]);
+        return (
+            Kind::Usage,
+            vec!["first label one of them, and run `kayak up`; nothing was changed".into()],
+        );
     }
     if error.is::<ResolveError>() {
         let hints = [
@@ -204,16 +205,16 @@ fn reconcile(error: &ReconcileError) -> (Kind, Vec<String>) {
     let (kind, hint) = match error {
         ReconcileError::Observe(error) => return advise(error),
         ReconcileError::Assets(error) => return advise(error),
-        ReconcileError::Remote(error) => return advise(error),
+        ReconcileError::Role(RoleError::Assets(error)) => return advise(error),
+        ReconcileError::Remote(error) | ReconcileError::Role(RoleError::Api(error)) => return advise(error),
         ReconcileError::Driver(error) | ReconcileError::Setting(SettingError::Node(error)) => {
             return advise(error);
         }
         ReconcileError::Bundle(error) => return advise(error.as_ref()),
         ReconcileError::Execute(error) => return advise(error),
-        ReconcileError::LostKey { .. } => (
-            Kind::Failed,
-            "restore it from a backup, or with `kayak admin import`: with a new one, the cluster's data could not be read",
-        ),
+        ReconcileError::LostKey { .. } => {
+            (Kind::Failed, "restore it from a backup or `kayak admin export`: a new one would not fit")
+        }
         ReconcileError::Misnamed(Misnamed::Nothing { .. }) => {
             (Kind::Usage, "`kayak plan` lists edits, and objects that are no longer in the configuration")
         }
@@ -230,14 +231,9 @@ fn reconcile(error: &ReconcileError) -> (Kind, Vec<String>) {
             Kind::Usage,
             "remove them with `kayak node remove NAME`, change the label, and let them join again",
         ),
-        ReconcileError::Role(
-            RoleError::Promotes(node) | RoleError::OtherLabel(node) | RoleError::Last(node),
-        ) => {
-            let hint = format!("first make it a controller again: `kayak up --revert node/{node}`");
+        ReconcileError::Role(RoleError::Promotes(it) | RoleError::OtherLabel(it) | RoleError::Last(it)) => {
+            let hint = format!("first make it a controller again: `kayak up --revert node/{it}`");
             return (Kind::Usage, vec![hint, "nothing was changed".into()]);
-        }
-        ReconcileError::Role(RoleError::Assets(_) | RoleError::Api(_)) => {
-            (Kind::Failed, "run the command again")
         }
         ReconcileError::Setting(SettingError::Refused(_) | SettingError::OtherCa(_)) => {
             (Kind::Usage, "restore the setting, or create a cluster with another `name`")

@@ -86,17 +86,19 @@ pub fn controllers_are_workers_while_they_lack_the_label() {
         assert_eq!(cluster.agent_status("controller-1").etcd.unwrap().members.len(), count);
         cluster.assert_plan_is_empty();
     };
+    // For a moment, the API server that ends may answer.
+    let wait_for_report = |words: &str| {
+        eventually("a report of the label", || {
+            let report = cluster.status().0.to_string();
+            if report.contains(words) { Ok(()) } else { Err(report) }
+        });
+    };
     cluster.up();
     cluster.script(FIRST, "mkdir -p /var/volumes/kept");
     let before = empty_directory("before-demotion").join("assets").display().to_string();
     succeed(Command::new("cp").arg("-a").arg(cluster.directory().join("assets")).arg(&before));
     cluster.kubectl(&["label", "node", FIRST, &format!("{LABEL}-")]);
-    // For a moment, the API server that ends may answer.
-    eventually("a report of the label", || {
-        let report = cluster.status().0.to_string();
-        let words = ["`kayak up` makes it a worker", "--revert node/controller-0"];
-        if words.iter().all(|it| report.contains(it)) { Ok(()) } else { Err(report) }
-    });
+    wait_for_report("`kayak up` makes it a worker");
     cluster.kayak(&["up"]);
     assert_members(2);
     let private = "grep -rl 'PRIVATE KEY' /etc/kubernetes /var/lib/kayak; ls -d /var/lib/etcd /var/volumes/*";
@@ -119,6 +121,7 @@ pub fn controllers_are_workers_while_they_lack_the_label() {
     cluster.kayak(&["resume"]);
     assert_members(1);
     cluster.kubectl(&["label", "node", "controller-1", &format!("{LABEL}-")]);
+    wait_for_report("--revert node/controller-1");
     cluster.expect(2, &["up"], &["has to stay", "--revert node/controller-1"]);
     cluster.kayak(&["up", "--revert", "node/controller-1"]);
     cluster.expect(2, &["up", "--controllers", "1"], &["no controller would be left"]);
