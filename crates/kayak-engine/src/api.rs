@@ -8,6 +8,7 @@ mod service_address;
 mod settle;
 mod taints;
 
+pub(crate) use preview::nodes;
 pub use preview::{preview, preview_one};
 pub use redirect::kubectl_flags;
 pub(crate) use redirect::redirect;

@@ -11,8 +11,7 @@ use kayak_core::cluster::{Cluster, Role};
 use kayak_core::names::CLUSTER_CONFIG_KEY;
 use kayak_core::object::{APPLIED, Object};
 use kayak_core::paths::CLUSTER_CONFIG;
-use kayak_core::plan::{ContainerState, node_id};
-use kube::api::ListParams;
+use kayak_core::plan::ContainerState;
 use serde_json::Value;
 
 use crate::api::{self, ApiError};
@@ -88,10 +87,8 @@ pub async fn demoted(
         return Ok(kept.demoted());
     }
     let list = async |client| {
-        let id = node_id("");
-        let listed = api::handle(&client, &id).list(&ListParams::default()).await;
-        let objects = listed.map_err(ApiError::object("list", &id))?.into_iter();
-        Ok(objects.filter_map(|node| Some((node.metadata.name.clone()?, api::whole(node)))).collect())
+        let objects = api::nodes(&client).await?.into_iter();
+        Ok(objects.filter_map(|node| Some((node["metadata"]["name"].as_str()?.to_owned(), node))).collect())
     };
     let nodes = reachable_nodes(driver, kept.name()).await.map_err(StoredError::Node)?;
     Ok(kept.demoted_by(&ask_api(&nodes, assets, list).await.unwrap_or_default()))

@@ -55,7 +55,7 @@ fn controller_label(api_server: &DynamicObject) -> Option<ControllerLabel> {
     Some(ControllerLabel { name: name.clone(), value: value.as_str()?.to_owned() })
 }
 
-async fn nodes(client: &kube::Client) -> Result<Vec<Value>, ApiError> {
+pub(crate) async fn nodes(client: &kube::Client) -> Result<Vec<Value>, ApiError> {
     let nodes: Api<DynamicObject> = Api::all_with(client.clone(), &resource("v1", "Node"));
     let fail = |source| ApiError::List { kind: "Node".into(), source: Box::new(source) };
     let nodes = nodes.list(&ListParams::default()).await.map_err(fail)?;
