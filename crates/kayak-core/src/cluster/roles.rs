@@ -10,7 +10,7 @@ use crate::applied::Applied;
 use crate::names::WORKER_LABEL;
 
 impl Cluster {
-    /// Whether `controllers` counts a node, whatever its role is now.
+    /// Whether `controllers` counts a node, also if it is demoted.
     pub fn counts_as_controller(&self, node: &Node) -> bool {
         self.joined.is_none() && Role::of_node_name(&node.name) == Some(Role::Controller)
     }

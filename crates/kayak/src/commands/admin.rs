@@ -91,7 +91,7 @@ fn import(cx: &Context, file: &Utf8Path, passphrase: Option<&Utf8Path>) -> Resul
     let name = record.cluster().map_err(CommandError::from_cause)?.ok_or_else(refused)?.config.name;
     if record.machines.is_empty() {
         require_root()?;
-        // Elsewhere, `kayak up` would start a second cluster with the same keys.
+        // On another machine, `kayak up` would start a second cluster with the same keys.
         if !cx.dirs.cluster(&name).exists() {
             return Err(CommandError::usage(format!(
                 "cluster `{name}` has no `machines`, and no nodes on this machine"

@@ -258,8 +258,8 @@ pub fn exported_keys_replace_lost_assets(cluster: &Cluster) {
     fs::write(&passphrase, "correct horse battery staple").unwrap();
     let admin = |verb| ["admin", verb, &file, "--passphrase-file", &passphrase];
     cluster.kayak(&admin("export"));
-    let mut elsewhere = cluster.command(&admin("import"));
-    expect(2, elsewhere.env("KAYAK_STATE_DIR", directory.join("state")), &["no nodes on this machine"]);
+    let mut import = cluster.command(&admin("import"));
+    expect(2, import.env("KAYAK_STATE_DIR", directory.join("state")), &["no nodes on this machine"]);
     fs::remove_dir_all(cluster.directory().join("assets")).unwrap();
     cluster.kayak(&admin("import"));
     cluster.assert_up_changes_nothing();

@@ -107,7 +107,7 @@ pub fn controllers_are_workers_while_they_lack_the_label() {
     let pods = cluster.kube_system(&["get", "pods", "-o", "name", &on_first]);
     assert!(!["etcd", "apiserver", "manager", "scheduler"].iter().any(|it| pods.contains(it)), "{pods}");
 
-    // The node stays a worker with old assets, without an API, and whatever happens to its object.
+    // The node stays a worker with old assets, without an API, and after its object was deleted.
     cluster.expect(2, &["start", "--assets", &before], &["would give it the keys"]);
     cluster.kubectl(&["delete", "node", FIRST]);
     cluster.kayak(&["stop"]);
