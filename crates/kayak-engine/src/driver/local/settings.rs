@@ -1,6 +1,7 @@
 //! Changes sysctls that the machine shares with clusters, and restores them when the last cluster is gone.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_core::chain::chain;
@@ -59,12 +60,19 @@ pub(crate) fn to_restore(run: &Utf8Path, cluster: &str) -> Result<BTreeMap<Strin
     Ok(values)
 }
 
-/// Returns the current values of all sysctls that clusters change.
-pub(crate) fn values() -> Result<BTreeMap<String, String>, LocalError> {
+/// Returns the current values of the sysctls that clusters change, without those that a cluster needs now: it may have
+/// started while another one was removed, and its values are no leftovers of that one.
+pub(crate) fn unused_values(run: &Utf8Path) -> Result<BTreeMap<String, String>, LocalError> {
     let mut values = BTreeMap::new();
-    for (name, _) in Settings::all("".into())?.into_iter().flat_map(|settings| settings.changes) {
-        let value = disk::read(&Utf8Path::new(ROOT).join(&name))?;
-        values.extend(value.map(|value| (name, text(&value))));
+    for settings in Settings::all(run)? {
+        for (name, _) in &settings.changes {
+            // A cluster may start or end while the value is read.
+            let was_used = settings.is_used()?;
+            let value = disk::read(&settings.root.join(name))?;
+            if !was_used && !settings.is_used()? {
+                values.extend(value.map(|value| (name.clone(), text(&value))));
+            }
+        }
     }
     Ok(values)
 }
@@ -115,8 +123,13 @@ impl Settings {
 
     /// Stores the old values if this is the first cluster, then changes the sysctls.
     pub(crate) fn apply(&self, cluster: &str) -> Result<(), LocalError> {
+        let _lock = loop {
+            disk::create_directory(&self.directory, 0o755)?;
+            if let Some(lock) = self.lock()? {
+                break lock;
+            }
+        };
         disk::create_directory(&self.clusters(), 0o755)?;
-        let _lock = self.lock()?;
         for (name, _) in &self.changes {
             // Some kernels lack some of them.
             if disk::read(&self.before(name))?.is_none()
@@ -148,10 +161,7 @@ impl Settings {
 
     /// Restores the old values if no other cluster needs the changes.
     pub(crate) fn release(&self, cluster: &str) -> Result<(), LocalError> {
-        if !fs_err::exists(&self.directory)? {
-            return Ok(());
-        }
-        let _lock = self.lock()?;
+        let Some(_lock) = self.lock()? else { return Ok(()) };
         disk::remove(&self.clusters().join(cluster))?;
         if !disk::names(&self.clusters())?.is_empty() {
             return Ok(());
@@ -183,11 +193,16 @@ impl Settings {
         self.directory.join("clusters")
     }
 
-    /// Excludes other kayak processes until the file is closed.
-    fn lock(&self) -> Result<fs_err::File, LocalError> {
-        let directory = fs_err::File::open(&self.directory)?;
+    fn is_used(&self) -> Result<bool, LocalError> {
+        Ok(fs_err::exists(&self.directory)?)
+    }
+
+    /// Excludes other kayak processes until the file is closed. Returns `None` if the directory does not exist, or if the
+    /// process that had the lock removed it.
+    fn lock(&self) -> Result<Option<fs_err::File>, LocalError> {
+        let Some(directory) = disk::present(fs_err::File::open(&self.directory))? else { return Ok(None) };
         directory.lock()?;
-        Ok(directory)
+        Ok((directory.metadata()?.nlink() > 0).then_some(directory))
     }
 }
 
@@ -306,6 +321,34 @@ mod tests {
         assert!(to_restore(run, "two").unwrap().is_empty());
         machine.apply("two").unwrap();
         assert!(to_restore(run, "one").unwrap().is_empty());
+    }
+
+    #[test]
+    fn values_that_another_cluster_needs_are_no_leftovers() {
+        let scratch = tempfile::tempdir().unwrap();
+        let run = Utf8Path::from_path(scratch.path()).unwrap();
+        assert!(unused_values(run).unwrap().contains_key("kernel/panic"));
+        machine(&scratch, Settings::kubelet).apply("two").unwrap();
+        let values = unused_values(run).unwrap();
+        assert!(!values.contains_key("kernel/panic") && values.contains_key(INOTIFY[0]));
+    }
+
+    #[test]
+    fn clusters_start_and_end_at_the_same_time() {
+        let scratch = tempfile::tempdir().unwrap();
+        let machine = &machine(&scratch, Settings::forwarding_ipv4);
+        std::thread::scope(|scope| {
+            for cluster in ["one", "two"] {
+                scope.spawn(move || {
+                    for _ in 0..100 {
+                        machine.apply(cluster).unwrap();
+                        assert_eq!(values(machine), ["1"]);
+                        machine.release(cluster).unwrap();
+                    }
+                });
+            }
+        });
+        assert_eq!(values(machine), ["0\n"]);
     }
 
     #[test]

@@ -41,7 +41,7 @@ pub(super) fn all(paths: &Paths) -> Result<Lists, LocalError> {
         (Kind::Table, network::tables().map_err(LocalError::Tables)?.into_iter().collect()),
         (Kind::Group, groups()?),
         (Kind::Route, routes()?),
-        (Kind::Setting, kernel_settings()?),
+        (Kind::Setting, kernel_settings(paths)?),
         (Kind::File, files(paths)?),
     ]
     .into())
@@ -153,8 +153,8 @@ fn route6(line: &str) -> Option<String> {
     Some(format!("{address}/{length} dev {} metric {metric}", fields.get(9)?))
 }
 
-fn kernel_settings() -> Result<BTreeSet<String>, LocalError> {
-    Ok(settings::values()?.into_iter().map(|(name, value)| format!("{name} {value}")).collect())
+fn kernel_settings(paths: &Paths) -> Result<BTreeSet<String>, LocalError> {
+    Ok(settings::unused_values(&paths.run)?.into_iter().map(|(name, value)| format!("{name} {value}")).collect())
 }
 
 fn files(paths: &Paths) -> Result<BTreeSet<String>, LocalError> {
