@@ -10,9 +10,12 @@ UP_FLAGS     ?=
 BENCH_RUNS   ?= 5
 BENCH_FLAGS  ?=
 # What `make soak` runs, one after another. Each part takes at most 45 minutes.
-PART         ?= simulator rounds alone one-node own-cluster machines six-nodes applications drills six-node-drills backup upgrades conformance
+PART         ?= simulator rounds alone one-node own-cluster machines six-nodes six-node-changes applications drills six-node-drills backup upgrades conformance
 SOAK_ROUNDS  ?= 20
 SOAK_FLAGS   ?=
+# Runs tests, and records the result under the name of the part.
+SOAK_TESTS    = KAYAK_SOAK=1 $(CARGO_TARGET)/kayak-bench soak --kayak $(KAYAK) --rounds 0 --part $(@:soak-%=%) $(SOAK_FLAGS) \
+	-- $(CARGO_TEST)
 # How often `make soak` injects each fault.
 DRILL_ROUNDS ?= 4
 FUZZ_SECONDS ?= 60
@@ -57,19 +60,17 @@ bench bench-fleets: bundle
 
 soak: $(addprefix soak-,$(PART)) ## Long tests; `PART=six-nodes` runs one part
 
-soak-simulator: deps ## Interrupt simulated runs at every point
-	KAYAK_SOAK=1 KAYAK_SIMULATOR_SEEDS=0-199 $(CARGO_TEST) --test simulator
+soak-simulator: build ## Interrupt simulated runs at every point
+	KAYAK_SIMULATOR_SEEDS=0-199 $(SOAK_TESTS) --test simulator
 
 soak-settings: bundle ## Only the scenarios that change settings
-	KAYAK_SOAK=1 $(CARGO_TARGET)/kayak-bench soak --kayak $(KAYAK) --rounds 0 --part settings $(SOAK_FLAGS) \
-		-- $(CARGO_TEST) --test e2e -- settings::
+	$(SOAK_TESTS) --test e2e -- settings::
 
 soak-rounds: bundle ## Create and remove clusters, and kill kayak in between
 	$(CARGO_TARGET)/kayak-bench soak --kayak $(KAYAK) --rounds $(SOAK_ROUNDS) $(SOAK_FLAGS)
 
-soak-alone soak-one-node soak-own-cluster soak-machines soak-six-nodes soak-applications soak-backup soak-upgrades soak-conformance: soak-%: bundle ## All scenarios of a stage, some for longer
-	KAYAK_SOAK=1 $(CARGO_TARGET)/kayak-bench soak --kayak $(KAYAK) --rounds 0 --part $* $(SOAK_FLAGS) \
-		-- $(CARGO_TEST) --test e2e -- '[$*]'
+soak-alone soak-one-node soak-own-cluster soak-machines soak-six-nodes soak-six-node-changes soak-applications soak-backup soak-upgrades soak-conformance: soak-%: bundle ## All scenarios of a stage, some for longer
+	$(SOAK_TESTS) --test e2e -- '[$*]'
 
 soak-drills: bundle ## Every fault of `kayak drill` on one node
 	$(CARGO_TARGET)/kayak-bench drills --kayak $(KAYAK) --rounds $(DRILL_ROUNDS)

@@ -51,10 +51,12 @@ const SETTLE: Duration = Duration::from_secs(10);
 #[derive(Debug, Default, Serialize)]
 struct Soaked {
     seed: u64,
+    /// How long the whole part took.
+    seconds: u64,
     /// Seconds of each `up`.
     up: Vec<f64>,
     up_after_kill: Vec<UpAfterKill>,
-    /// The command that ran afterwards, whether it succeeded, and its records.
+    /// The command that ran afterwards, whether everything succeeded, and the command's records.
     then: String,
     passed: bool,
     reported: Vec<Value>,
@@ -79,7 +81,8 @@ pub async fn run(args: &SoakArgs) -> Result<ExitCode, BenchError> {
     let env = Environment::new(&args.environment)?;
     let records = Records::begin(&args.records).await?;
     let now = || SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs());
-    let mut soaked = Soaked { seed: args.seed.unwrap_or_else(now), ..Soaked::default() };
+    let start = Instant::now();
+    let mut soaked = Soaked { seed: args.seed.unwrap_or_else(now), passed: true, ..Soaked::default() };
     if args.rounds > 0 {
         print::line(&format!("`--seed {}` kills at the same times again", soaked.seed));
         run_rounds(args.rounds, env.clone(), &mut soaked).await?;
@@ -95,9 +98,10 @@ pub async fn run(args: &SoakArgs) -> Result<ExitCode, BenchError> {
         soaked.passed = status.map_err(|source| BenchError::Start { line, source })?.success();
         soaked.reported = fs::read_to_string(&record)?.lines().map(value).collect();
     }
+    soaked.seconds = start.elapsed().as_secs();
     // What was measured before a failure took long enough to be worth recording.
     records.write(&format!("soak-{}", args.part), &soaked)?;
-    Ok(if soaked.passed || args.then.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if soaked.passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 async fn run_rounds(rounds: u32, env: Environment, soaked: &mut Soaked) -> Result<(), BenchError> {

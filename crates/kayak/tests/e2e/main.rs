@@ -160,6 +160,8 @@ const ALONE_SOAK: Scenarios<fn()> = scenarios![
     pivot::busy_machine_restarts_no_component,
     // `kayak-core/src/checkpoint/reserve.rs` says when room is reserved.
     power_loss::full_node_keeps_all_pods_after_a_power_loss,
+    // `machines::laptop_manages_…` enables a cluster, and boots a machine.
+    boot::enabled_cluster_starts_at_boot,
 ];
 
 const ONE_NODE_SOAK: Scenarios<stage::OnCluster> = scenarios![
@@ -182,8 +184,6 @@ const ONE_NODE_SOAK: Scenarios<stage::OnCluster> = scenarios![
 ];
 
 const OWN_CLUSTER_SOAK: Scenarios<fn()> = scenarios![
-    // `machines::laptop_manages_…` enables a cluster, and boots a machine.
-    boot::enabled_cluster_starts_at_boot,
     // `edits::` changes objects and files of the shared cluster.
     edited_assets::start_applies_edited_assets_and_explains_a_failing_check,
     // `host_network` has IPv6 as its primary family.
@@ -220,8 +220,6 @@ const SIX_NODES_SOAK: Scenarios<stage::OnCluster> = scenarios![
     six_nodes::pods::pods_stay_connected_when_flannel_and_kubelet_restart,
     // `six_nodes::power_loss::all_nodes_…` restarts the same nodes, all at once.
     six_nodes::nodes::reboot_series_continues_after_interruption,
-    // `control_plane::clients_lose_no_request_while_etcd_gets_a_new_flag` restarts the member in the same way.
-    upgrade::etcd_gets_a_new_image_without_a_lost_request,
     // `load_balancer/tests` of kayak-agent have instances that fall silent.
     six_nodes::faults::clients_leave_a_hung_api_server_within_seconds,
     // Kubernetes' own behaviour, with kayak's intervals.
@@ -232,6 +230,12 @@ const SIX_NODES_SOAK: Scenarios<stage::OnCluster> = scenarios![
     six_nodes::power_loss::bad_rollout_and_power_loss_leave_an_api_on_three_controllers,
     // `recover_rebuilds_…` adds controllers, and `joining::machine_joins_…` removes one.
     six_nodes::nodes::controllers_are_removed_alive_and_dead_and_added_again,
+];
+
+/// On the same kind of cluster. Together with the faults, they would exceed the time of a part.
+const SIX_NODE_CHANGES_SOAK: Scenarios<stage::OnCluster> = scenarios![
+    // `control_plane::clients_lose_no_request_while_etcd_gets_a_new_flag` restarts the member in the same way.
+    upgrade::etcd_gets_a_new_image_without_a_lost_request,
     // `tests/simulator` changes every setting, and the planner's tests have several nodes.
     six_nodes::settings::clients_are_answered_while_every_part_gets_new_settings,
     // The same on one node.
@@ -288,13 +292,14 @@ const UPGRADES_SOAK: Scenarios<fn()> = scenarios![
 ];
 
 /// Ordered by cost, so that most errors are found early.
-fn stages() -> [Stage; 9] {
+fn stages() -> [Stage; 10] {
     [
         Stage::separate("alone", 1, ALONE, ALONE_SOAK),
         Stage::shared("one-node", pivot::bring_up, ONE_NODE, ONE_NODE_SOAK),
         Stage::separate("own-cluster", 2, OWN_CLUSTER, OWN_CLUSTER_SOAK),
         Stage::separate("machines", 1, MACHINES, MACHINES_SOAK),
         Stage::shared("six-nodes", six_nodes::bring_up, SIX_NODES, SIX_NODES_SOAK),
+        Stage::shared("six-node-changes", six_nodes::bring_up, &[], SIX_NODE_CHANGES_SOAK),
         Stage::shared("applications", applications::bring_up, &[], APPLICATIONS_SOAK),
         Stage::separate("backup", 1, &[], BACKUP_SOAK),
         Stage::separate("upgrades", 1, &[], UPGRADES_SOAK),

@@ -162,11 +162,13 @@ pub fn clients_leave_a_hung_api_server_within_seconds(cluster: &Cluster) {
             if is_refused { Ok(()) } else { Err("connections are held".into()) }
         });
         assert_within("the refusal of clients", start.elapsed(), Duration::from_secs(5));
+        let mut slowest = Duration::ZERO;
         while start.elapsed() < fault_duration() {
             let command = Instant::now();
             cluster.kubectl(&["get", "namespace", "default"]);
-            assert_within("kubectl beside a hung API server", command.elapsed(), Duration::from_secs(4));
+            slowest = slowest.max(command.elapsed());
         }
+        assert_within("the slowest kubectl beside a hung API server", slowest, Duration::from_secs(4));
         cluster.expect(1, &["status"], &["✓ the API answers"]);
         kill_process(api_server, Signal::CONT).unwrap();
         start

@@ -154,7 +154,10 @@ fn route6(line: &str) -> Option<String> {
 }
 
 fn kernel_settings(paths: &Paths) -> Result<BTreeSet<String>, LocalError> {
-    Ok(settings::unused_values(&paths.run)?.into_iter().map(|(name, value)| format!("{name} {value}")).collect())
+    Ok(settings::unused_values(&paths.run)?
+        .into_iter()
+        .map(|(name, value)| format!("{name} {value}"))
+        .collect())
 }
 
 fn files(paths: &Paths) -> Result<BTreeSet<String>, LocalError> {
