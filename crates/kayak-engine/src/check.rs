@@ -1,5 +1,6 @@
 //! Evaluates [`Check`]s: once to plan, and continuously at gates, by watches of the API and the agents' status streams.
 
+mod restarted;
 mod updated;
 
 use std::collections::BTreeMap;
@@ -26,6 +27,8 @@ use crate::rollout::{Verdict, node_ready, registered, rolled_out, skipped_nodes}
 
 /// The timeout of a single evaluation.
 const LOOK: Duration = Duration::from_secs(2);
+/// The interval of checks that run a program in a node.
+const POLL: Duration = Duration::from_millis(500);
 /// A watch can fall silent without an error when the etcd member of its API server restarts.
 const RELIST: Duration = Duration::from_secs(15);
 
@@ -126,12 +129,13 @@ fn verdicts<'a>(cluster: &'a ClusterHandle, check: &'a Check) -> BoxStream<'a, V
         Check::TemporaryServes(node) => status(cluster, node, temporary_serves).boxed(),
         Check::TemporaryGone(node) => status(cluster, node, temporary_gone).boxed(),
         Check::CheckpointsIdle(node) => status(cluster, node, checkpoints_idle).boxed(),
-        Check::ApiServes => api_serves(cluster).boxed(),
+        Check::ApiServes => api_serves(cluster),
         Check::RolledOut(id) => workload(cluster, id),
         Check::Absent(id) => absent(cluster, id),
         Check::NodeUpdated(name) => object(cluster, &node_id(name), |seen| {
             crate::programs::updated(seen, &cluster.assets.cluster.images.kubernetes_version)
         }),
+        Check::PodsRestarted(node) => poll(POLL, move || restarted::pods(cluster, node)),
         Check::Registered(name) => object(cluster, &node_id(name), registered),
         Check::NodeReady(name) => {
             object(cluster, &node_id(name), |seen| node_ready(&cluster.assets.cluster, seen))
@@ -249,13 +253,19 @@ fn active_text(component: &str, checkpoint: &CheckpointStatus) -> String {
 
 /// Polls the API's readiness. The interval is short, since the agent's load balancer holds each request until an API
 /// server is ready.
-fn api_serves(cluster: &ClusterHandle) -> impl Stream<Item = Verdict> + Send + '_ {
-    futures::stream::unfold(false, move |again| async move {
-        if again {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-        Some((cluster.readyz().await.map_or_else(Verdict::NotYet, |()| Verdict::Holds), true))
+fn api_serves(cluster: &ClusterHandle) -> BoxStream<'_, Verdict> {
+    poll(Duration::from_millis(50), || async {
+        cluster.readyz().await.map_or_else(Verdict::NotYet, |()| Verdict::Holds)
     })
+}
+
+/// Evaluates what cannot be watched: now, and again after each interval.
+fn poll<'a, F: Future<Output = Verdict> + Send + 'a>(
+    interval: Duration,
+    evaluate: impl Fn() -> F + Send + 'a,
+) -> BoxStream<'a, Verdict> {
+    let pauses = futures::stream::repeat(interval).then(tokio::time::sleep);
+    futures::stream::once(std::future::ready(())).chain(pauses).then(move |()| evaluate()).boxed()
 }
 
 /// Evaluates a workload's rollout. Changes of nodes change the workload's status, too.

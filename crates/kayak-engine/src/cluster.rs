@@ -166,6 +166,7 @@ impl ClusterHandle {
             | Check::TemporaryGone(node)
             | Check::CheckpointsIdle(node)
             | Check::Registered(node)
+            | Check::PodsRestarted(node)
             | Check::NodeReady(node) => (Some(node.clone()), None),
             Check::Member(node) | Check::MemberUpdated(node) => (Some(node.clone()), Some(&etcd)),
             Check::SelfHostedInstance { node, component } => (Some(node.clone()), Some(component)),

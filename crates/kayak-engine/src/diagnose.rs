@@ -59,6 +59,7 @@ fn is_of_control_plane(check: &Check) -> bool {
         | Check::MemberUpdated(_)
         | Check::Registered(_)
         | Check::NodeUpdated(_)
+        | Check::PodsRestarted(_)
         | Check::NodeReady(_)
         | Check::RolledOut(_)
         | Check::Absent(_) => false,

@@ -92,6 +92,7 @@ fn workload(check: &Check) -> Option<&str> {
         | Check::Absent(_)
         | Check::Registered(_)
         | Check::NodeUpdated(_)
+        | Check::PodsRestarted(_)
         | Check::NodeReady(_) => None,
     }
 }

@@ -37,6 +37,9 @@ pub enum Check {
     NodeReady(String),
     /// The Node object shows the desired programs.
     NodeUpdated(String),
+    /// The node's pods of kayak's workloads are ready since it started. Until its kubelet reports, the API shows them as
+    /// they were before.
+    PodsRestarted(String),
 }
 
 impl Check {
@@ -52,6 +55,7 @@ impl Check {
             | Self::CheckpointsIdle(node)
             | Self::Registered(node)
             | Self::NodeUpdated(node)
+            | Self::PodsRestarted(node)
             | Self::NodeReady(node) => Some(node),
             Self::ApiServes | Self::RolledOut(_) | Self::Answers(_) | Self::Absent(_) => None,
         }
@@ -76,6 +80,7 @@ impl fmt::Display for Check {
             Self::Absent(id) => write!(f, "{id} is gone"),
             Self::Registered(node) => write!(f, "node `{node}` is registered"),
             Self::NodeUpdated(node) => write!(f, "node `{node}` runs its new programs"),
+            Self::PodsRestarted(node) => write!(f, "the system pods of `{node}` run again"),
             Self::NodeReady(node) => write!(f, "node `{node}` is Ready"),
         }
     }

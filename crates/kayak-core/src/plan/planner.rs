@@ -53,7 +53,8 @@ pub fn plan(desired: &Desired<'_>, seen: &Observed) -> Plan {
     phases.extend(restarts);
     let steps = Step::apply(passed_on).into_iter().collect();
     phases.push(Phase { id: PhaseId::PassOn, steps, gate: Vec::new() });
-    phases.extend([remove, verify(desired), remove::prune(seen)]);
+    let verify = verify(desired, seen, &phases);
+    phases.extend([remove, verify, remove::prune(seen)]);
     phases.retain(|phase| !recover::stays(desired) || phase.id <= PhaseId::Temporary);
     // Such a recovery replaces everything that was observed.
     let held = if recover::etcd(desired).is_some() { &BTreeSet::new() } else { &seen.holding };
@@ -320,7 +321,7 @@ pub fn temporary_mirrors(node: &str) -> impl Iterator<Item = ObjectId> {
     })
 }
 
-fn verify(desired: &Desired<'_>) -> Phase {
+fn verify(desired: &Desired<'_>, seen: &Observed, before: &[Phase]) -> Phase {
     let cluster = desired.cluster;
     let each = |check: fn(String) -> Check| cluster.nodes.iter().map(move |n| check(n.name.clone()));
     let mut gate: Vec<_> = each(Check::UnitsReady).chain(each(Check::NodeReady)).collect();
@@ -329,6 +330,18 @@ fn verify(desired: &Desired<'_>) -> Phase {
     gate.extend(cluster.controllers().map(|n| Check::CheckpointsIdle(n.name.clone())));
     let workloads = desired.objects.iter().filter(|id| id.api_version == "apps/v1");
     gate.extend(workloads.cloned().map(Check::RolledOut));
+    // A machine that joined has no workloads, and may not list pods.
+    if cluster.joined.is_none() {
+        gate.extend(restarted(seen, before).map(Check::PodsRestarted));
+    }
     gate.retain(|check| can_hold(cluster, check));
     Phase { id: PhaseId::Verify, steps: Vec::new(), gate }
+}
+
+/// The nodes that these phases start, and that existed before.
+fn restarted<'a>(seen: &'a Observed, phases: &'a [Phase]) -> impl Iterator<Item = String> + 'a {
+    let steps = || phases.iter().flat_map(|phase| &phase.steps);
+    let is_started = move |name: &String| steps().any(|step| *step == Step::StartNode(name.clone()));
+    let existing = seen.nodes.iter().filter(|(_, node)| node.container != ContainerState::Absent);
+    existing.map(|(name, _)| name.clone()).filter(is_started)
 }

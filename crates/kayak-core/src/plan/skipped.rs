@@ -36,7 +36,7 @@ pub(super) fn absent_nodes<'a>(
 /// Whether a check can hold. Without a pod network, nodes do not become Ready and neither CoreDNS nor add-ons start.
 pub(super) fn can_hold(cluster: &Cluster, check: &Check) -> bool {
     let needs_network = match check {
-        Check::NodeReady(_) => true,
+        Check::NodeReady(_) | Check::PodsRestarted(_) => true,
         Check::RolledOut(id) => id.name == COREDNS || ADD_ONS.contains(&id.name.as_str()),
         _ => false,
     };

@@ -1,10 +1,8 @@
 //! Whether etcd runs from its current manifest.
 
-use std::time::Duration;
-
 use futures::StreamExt as _;
 use futures::future::ready;
-use futures::stream::{BoxStream, unfold};
+use futures::stream::BoxStream;
 use kayak_core::assets::Content;
 use kayak_core::chain::chain;
 use kayak_core::component::etcd::is_mirror_of;
@@ -14,19 +12,18 @@ use kayak_core::object::ObjectId;
 use kayak_core::paths::MANIFEST_DIR;
 use serde_json::Value;
 
-use super::{api_serves, member, object, status};
+use super::{POLL, api_serves, member, object, poll, status};
 use crate::cluster::ClusterHandle;
 use crate::rollout::{self, Verdict};
 
 /// Where containerd keeps the specifications of running containers.
 const TASKS: &str = "/run/containerd/io.containerd.runtime.v2.task/k8s.io";
-const POLL: Duration = Duration::from_millis(500);
 const NOT_REPLACED: &str = "the kubelet has not replaced its pod yet";
 
 /// The agent's report and the API's answer count when the container was replaced: before, they are about the former one.
 pub(super) fn member_updated<'a>(cluster: &'a ClusterHandle, node: &'a str) -> BoxStream<'a, Verdict> {
     let replaced = if cluster.assets.cluster.controllers().count() == 1 {
-        restarted(cluster, node)
+        poll(POLL, || is_newer(cluster, node))
     } else {
         let mirror = ObjectId::in_system("v1", "Pod", format!("{ETCD}-{node}"));
         let manifest = manifest(cluster, node);
@@ -37,25 +34,18 @@ pub(super) fn member_updated<'a>(cluster: &'a ClusterHandle, node: &'a str) -> B
     replaced.chain(is_healthy).chain(api_serves(cluster)).boxed()
 }
 
-/// Polls whether etcd's container is newer than the manifest. While the only member restarts there is no API.
-fn restarted<'a>(cluster: &'a ClusterHandle, node: &'a str) -> BoxStream<'a, Verdict> {
+/// Whether etcd's container is newer than the manifest. While the only member restarts there is no API.
+async fn is_newer(cluster: &ClusterHandle, node: &str) -> Verdict {
     let script = format!(
         "find {TASKS} -name config.json -newer {MANIFEST_DIR}/{ETCD}.yaml \
          -exec grep -l '\"io.kubernetes.cri.container-name\":\"{ETCD}\"' {{}} + | grep -q ."
     );
     let command = ["sh".to_owned(), "-c".into(), script];
-    let verdicts = unfold((command, false), move |(command, again)| async move {
-        if again {
-            tokio::time::sleep(POLL).await;
-        }
-        let verdict = match cluster.driver.output(&cluster.node_id(node), &command).await {
-            Ok(output) if output.code == 0 => Verdict::Holds,
-            Ok(_) => Verdict::NotYet(NOT_REPLACED.into()),
-            Err(error) => Verdict::NotYet(chain(&error)),
-        };
-        Some((verdict, (command, true)))
-    });
-    verdicts.boxed()
+    match cluster.driver.output(&cluster.node_id(node), &command).await {
+        Ok(output) if output.code == 0 => Verdict::Holds,
+        Ok(_) => Verdict::NotYet(NOT_REPLACED.into()),
+        Err(error) => Verdict::NotYet(chain(&error)),
+    }
 }
 
 fn manifest(cluster: &ClusterHandle, node: &str) -> Vec<u8> {

@@ -120,7 +120,9 @@ fn evaluate(
             let node = ready(answers)?.nodes.known()?.get(name);
             Ok(crate::programs::updated(node, &cluster.images.kubernetes_version).into())
         }
-        Check::NodeReady(name) => Ok(node(cluster, name, ready(answers)?.nodes.known()?)),
+        Check::NodeReady(name) | Check::PodsRestarted(name) => {
+            Ok(node(cluster, name, ready(answers)?.nodes.known()?))
+        }
     }
 }
 

@@ -18,6 +18,8 @@ use crate::web;
 pub fn resume(cluster: &Cluster, since: &str, check: impl Fn() -> Result<(), String>) -> Duration {
     let start = Instant::now();
     cluster.kayak(&["resume"]);
+    pods_started(cluster, since, "--selector=app.kubernetes.io/name in (coredns,flannel,kube-proxy)")
+        .unwrap();
     eventually("all pods", || all_pods_started(cluster, since));
     eventually("Services", check);
     let took = start.elapsed();
@@ -26,9 +28,13 @@ pub fn resume(cluster: &Cluster, since: &str, check: impl Fn() -> Result<(), Str
     took
 }
 
-/// Whether all containers were started after `since`: at first the API still shows the state before the power loss.
 fn all_pods_started(cluster: &Cluster, since: &str) -> Result<(), String> {
-    let output = cluster.try_kubectl(&["--request-timeout=3s", "get", "pods", "-A", "-o", "json"]);
+    pods_started(cluster, since, "--selector=")
+}
+
+/// Whether all containers were started after `since`: at first the API still shows the state before the power loss.
+fn pods_started(cluster: &Cluster, since: &str, selector: &str) -> Result<(), String> {
+    let output = cluster.try_kubectl(&["--request-timeout=3s", "get", "pods", "-A", "-o", "json", selector]);
     let list: Value = serde_json::from_slice(&output.stdout).map_err(|error| error.to_string())?;
     for pod in list["items"].as_array().ok_or("no list")? {
         let name = pod["metadata"]["name"].as_str().unwrap();

@@ -100,6 +100,7 @@ pub fn controllers_are_workers_while_they_lack_the_label() {
     cluster.kubectl(&["label", "node", FIRST, &format!("{LABEL}-")]);
     wait_for_report("`kayak up` makes it a worker");
     cluster.kayak(&["up"]);
+    cluster.kayak(&["status"]);
     assert_members(2);
     let private = "grep -rl 'PRIVATE KEY' /etc/kubernetes /var/lib/kayak; ls -d /var/lib/etcd /var/volumes/*";
     assert_eq!(cluster.script(FIRST, &format!("({private}) 2>/dev/null; true")).trim(), "/var/volumes/kept");
