@@ -7,13 +7,12 @@ use std::time::{Duration, Instant};
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_core::assets::AssetsError;
 use kayak_core::cluster::Cluster;
-use kayak_core::config::ControllerLabel;
 use kayak_core::fields::{Change, changes};
 use kayak_core::object::{Object, ObjectId};
 use kayak_core::pki::is_root;
 use kayak_core::plan::{
-    ContainerState, Desired, Fact, Misnamed, Named, NodeSeen, Observed, PhaseId, Plan, Relabelling, Step,
-    Update, Violation, is_pruned, lint, plan, relabelling,
+    ContainerState, Desired, Fact, Misnamed, Named, NodeSeen, Observed, PhaseId, Plan, Step, Update,
+    Violation, is_pruned, lint, plan,
 };
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +22,6 @@ use crate::driver::{Cause, DriverError};
 use crate::event::{Event, Listener};
 use crate::execute::{ExecuteError, Executor, require_manager};
 use crate::observe::{ObserveError, observe};
-use crate::remote::{self, RemoteError};
 use crate::roles::{self, RoleError};
 use crate::settings::{self, SettingError};
 
@@ -62,18 +60,10 @@ pub enum ReconcileError {
     Observe(#[from] ObserveError),
     #[error(transparent)]
     Assets(#[from] AssetsError),
-    #[error(transparent)]
-    Remote(#[from] RemoteError),
     #[error("`{id}` is missing in `{directory}/tls`, and the cluster was created with it")]
     LostKey { id: String, directory: Utf8PathBuf },
     #[error(transparent)]
     Misnamed(#[from] Misnamed),
-    #[error("controllers have the label `{current}`, and none has `{desired}`")]
-    ForeignLabel { current: ControllerLabel, desired: ControllerLabel },
-    #[error("`{label}` would make `{node}` a controller, which has that label already")]
-    LabelInUse { label: ControllerLabel, node: String },
-    #[error("{} joined with `--controller`, and may know another label than `{label}`", .nodes.join(", "))]
-    LabelOfJoined { label: ControllerLabel, nodes: Vec<String> },
     #[error(transparent)]
     Role(#[from] RoleError),
     #[error(transparent)]
@@ -173,7 +163,6 @@ pub async fn decide(
     if observed.api.known().is_ok() {
         require_manager(cluster).await?;
     }
-    check_label(cluster, &observed).await?;
     roles::check(cluster, directory, &observed, named).await?;
     settings::check(cluster, &observed).await?;
     let plan = plan(&Desired { cluster: &cluster.assets.cluster, objects: &objects, named }, &observed);
@@ -188,30 +177,6 @@ pub async fn decide(
 fn lost_key(observed: &Observed) -> Option<&str> {
     let exists = observed.nodes.values().any(|node| node.container != ContainerState::Absent);
     observed.assets.issue.keys().map(String::as_str).find(|id| is_root(id)).filter(|_| exists)
-}
-
-/// Refuses a change of the controllers' label that would leave no node with it, or make other nodes controllers: those
-/// would get the cluster's keys.
-async fn check_label(cluster: &ClusterHandle, observed: &Observed) -> Result<(), ReconcileError> {
-    let label = || cluster.assets.cluster.config.controller_label.clone();
-    match relabelling(&label(), observed) {
-        None => return Ok(()),
-        Some(Relabelling::Impossible(current)) => {
-            return Err(ReconcileError::ForeignLabel { current: current.clone(), desired: label() });
-        }
-        Some(Relabelling::AddFirst | Relabelling::RemoveLast) => {}
-    }
-    let mut others = remote::labelled(cluster.client(), &label()).await?;
-    others.retain(|name| !cluster.assets.cluster.controllers().any(|node| node.name == *name));
-    if let Some(node) = others.pop() {
-        return Err(ReconcileError::LabelInUse { label: label(), node });
-    }
-    let mut joined = remote::recorded(cluster).await?;
-    joined.retain(|_, record| record.may_control);
-    if joined.is_empty() {
-        return Ok(());
-    }
-    Err(ReconcileError::LabelOfJoined { label: label(), nodes: joined.into_keys().collect() })
 }
 
 impl Decision {

@@ -1,8 +1,8 @@
-//! Refuses roles that the labels of the counted controllers do not allow, before anything changes.
+//! Refuses roles that the labels of nodes do not allow, and unsafe changes of the label, before anything changes.
 
 use camino::Utf8Path;
 use kayak_core::config::ControllerLabel;
-use kayak_core::plan::{ApiSeen, Named, Observed, node_id};
+use kayak_core::plan::{ApiSeen, Named, Observed, Relabelling, node_id, relabelling};
 
 use crate::asset_dir::{self, AssetDirError};
 use crate::cluster::ClusterHandle;
@@ -10,6 +10,12 @@ use crate::remote::{self, RemoteError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum RoleError {
+    #[error("controllers have the label `{current}`, and none has `{desired}`")]
+    ForeignLabel { current: ControllerLabel, desired: ControllerLabel },
+    #[error("`{label}` would make `{node}` a controller, which has that label already")]
+    LabelInUse { label: ControllerLabel, node: String },
+    #[error("{} joined with `--controller`, and may know another label than `{label}`", .nodes.join(", "))]
+    LabelOfJoined { label: ControllerLabel, nodes: Vec<String> },
     #[error("`{0}` is demoted, and these assets would give it the keys of a controller")]
     Promotes(String),
     #[error("`{0}` is demoted, and could give itself the new label of controllers before the API guards it")]
@@ -29,6 +35,7 @@ pub(crate) async fn check(
     seen: &Observed,
     named: &Named,
 ) -> Result<(), RoleError> {
+    check_label(cluster, seen).await?;
     let (desired, api) = (&cluster.assets.cluster, seen.api.known().ok());
     let label = &desired.config.controller_label;
     let mut controllers: Vec<_> = desired.controllers().map(|node| node.name.clone()).collect();
@@ -52,6 +59,30 @@ pub(crate) async fn check(
         controllers.retain(|node| !labelled.contains(node));
     }
     controllers.pop().map_or(Ok(()), |node| Err(RoleError::Promotes(node)))
+}
+
+/// Refuses a change of the controllers' label that would leave no node with it, or make other nodes controllers: those
+/// would get the cluster's keys.
+async fn check_label(cluster: &ClusterHandle, observed: &Observed) -> Result<(), RoleError> {
+    let label = || cluster.assets.cluster.config.controller_label.clone();
+    match relabelling(&label(), observed) {
+        None => return Ok(()),
+        Some(Relabelling::Impossible(current)) => {
+            return Err(RoleError::ForeignLabel { current: current.clone(), desired: label() });
+        }
+        Some(Relabelling::AddFirst | Relabelling::RemoveLast) => {}
+    }
+    let mut others = remote::labelled(cluster.client(), &label()).await?;
+    others.retain(|name| !cluster.assets.cluster.controllers().any(|node| node.name == *name));
+    if let Some(node) = others.pop() {
+        return Err(RoleError::LabelInUse { label: label(), node });
+    }
+    let mut joined = remote::recorded(cluster).await?;
+    joined.retain(|_, record| record.may_control);
+    if joined.is_empty() {
+        return Ok(());
+    }
+    Err(RoleError::LabelOfJoined { label: label(), nodes: joined.into_keys().collect() })
 }
 
 /// Whether a user has removed or changed a label that kayak gives a node.

@@ -206,7 +206,7 @@ fn reconcile(error: &ReconcileError) -> (Kind, Vec<String>) {
         ReconcileError::Observe(error) => return advise(error),
         ReconcileError::Assets(error) => return advise(error),
         ReconcileError::Role(RoleError::Assets(error)) => return advise(error),
-        ReconcileError::Remote(error) | ReconcileError::Role(RoleError::Api(error)) => return advise(error),
+        ReconcileError::Role(RoleError::Api(error)) => return advise(error),
         ReconcileError::Driver(error) | ReconcileError::Setting(SettingError::Node(error)) => {
             return advise(error);
         }
@@ -219,15 +219,15 @@ fn reconcile(error: &ReconcileError) -> (Kind, Vec<String>) {
             (Kind::Usage, "`kayak plan` lists edits, and objects that are no longer in the configuration")
         }
         ReconcileError::Misnamed(Misnamed::Several { .. }) => (Kind::Usage, "use one of these names"),
-        ReconcileError::ForeignLabel { .. } => (
+        ReconcileError::Role(RoleError::ForeignLabel { .. }) => (
             Kind::Usage,
             "first bring the cluster up without `controllerLabel`, which applies the default label; then set it",
         ),
-        ReconcileError::LabelInUse { label, node } => {
+        ReconcileError::Role(RoleError::LabelInUse { label, node }) => {
             let hint = format!("remove the label first: `kayak kubectl label node {node} {}-`", label.name);
             return (Kind::Usage, vec![hint, "nothing was changed".into()]);
         }
-        ReconcileError::LabelOfJoined { .. } => (
+        ReconcileError::Role(RoleError::LabelOfJoined { .. }) => (
             Kind::Usage,
             "remove them with `kayak node remove NAME`, change the label, and let them join again",
         ),
