@@ -34,7 +34,12 @@ const POINTS: [Point; 16] = [
 ];
 
 /// Starts `up`, and waits until it reaches a point.
-fn up_until(cluster: &Cluster, (event, subject): Point) -> Running {
+fn up_until(cluster: &Cluster, point: Point) -> Running {
+    try_up_until(cluster, point).unwrap_or_else(|| panic!("`up` ended before {point:?}"))
+}
+
+/// Returns `None` if `up` succeeds without passing the point.
+fn try_up_until(cluster: &Cluster, (event, subject): Point) -> Option<Running> {
     let mut up = cluster.command(&["--output", "json", "up", "--config", cluster.config()]);
     let mut up = Running(up.stdout(Stdio::piped()).spawn().unwrap());
     let reached = BufReader::new(up.0.stdout.take().unwrap()).lines().any(|line| {
@@ -42,14 +47,18 @@ fn up_until(cluster: &Cluster, (event, subject): Point) -> Running {
         let current = line["step"].as_str().or(line["phase"].as_str()).unwrap_or_default();
         line["event"] == event && current.starts_with(subject)
     });
-    assert!(reached, "`up` ended before ({event}, {subject})");
-    up
+    assert!(reached || up.0.wait().unwrap().success(), "`up` failed before ({event}, {subject})");
+    reached.then_some(up)
 }
 
 pub fn up_completes_after_being_killed_at_every_step() {
     let cluster = Cluster::new("e2e-cut", 3, "");
     for point in POINTS {
-        drop(up_until(&cluster, point));
+        // The run before may have got past this point before it died. Only a new cluster passes it again.
+        if try_up_until(&cluster, point).is_none() {
+            cluster.kayak(&["down", "--yes"]);
+            drop(up_until(&cluster, point));
+        }
     }
     cluster.up();
     cluster.assert_up_changes_nothing();
