@@ -68,7 +68,7 @@ macro_rules! scenarios {
     ($($scenario:path),* $(,)?) => { &[$((stringify!($scenario), $scenario)),*] };
 }
 
-/// Scenarios that compare the whole machine, or measure times on their own clusters.
+/// Scenarios that compare the whole machine, need both of two cores, or measure times on their own clusters.
 const ALONE: Scenarios<fn()> = scenarios![
     preflight::invalid_arguments_and_files_change_nothing,
     preflight::all_errors_are_reported_before_anything_changes,
@@ -162,6 +162,10 @@ const ALONE_SOAK: Scenarios<fn()> = scenarios![
     power_loss::full_node_keeps_all_pods_after_a_power_loss,
     // `machines::laptop_manages_…` enables a cluster, and boots a machine.
     boot::enabled_cluster_starts_at_boot,
+    // `joining::machine_joins_…` promotes a node in the same way, and the planner's tests have a promoted worker.
+    promotion::workers_are_controllers_while_they_have_the_label,
+    // `kayak-core/tests/planning/roles.rs`.
+    promotion::controllers_are_workers_while_they_lack_the_label,
 ];
 
 const ONE_NODE_SOAK: Scenarios<stage::OnCluster> = scenarios![
@@ -200,10 +204,6 @@ const OWN_CLUSTER_SOAK: Scenarios<fn()> = scenarios![
     takeover::controllers_take_over_from_a_lost_first_machine,
     // `tests/simulator` moves one node.
     takeover::controllers_that_joined_move_to_other_addresses,
-    // `joining::machine_joins_…` promotes a node in the same way, and the planner's tests have a promoted worker.
-    promotion::workers_are_controllers_while_they_have_the_label,
-    // `kayak-core/tests/planning/roles.rs`.
-    promotion::controllers_are_workers_while_they_lack_the_label,
     // `joining` and `host_network` have both families, the latter with IPv6 first.
     ip_families::dual_stack_cluster_works_with_host_gw,
     ip_families::ipv6_can_be_the_primary_family,
