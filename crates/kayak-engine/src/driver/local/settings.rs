@@ -24,6 +24,9 @@ const KUBELET: &[&str] = &[
 
 const FORWARDING_IPV4: &[&str] = &["net/ipv4/ip_forward"];
 
+/// The beginning of the names of directories for sysctls of a network namespace.
+const FORWARDING: &str = ".forwarding";
+
 /// Contains a directory per link.
 const IPV6_CONF: &str = "net/ipv6/conf";
 /// Writing this sysctl also writes `forwarding` of every link.
@@ -77,6 +80,14 @@ pub(crate) fn unused_values(run: &Utf8Path) -> Result<BTreeMap<String, String>, 
     Ok(values)
 }
 
+/// Returns a directory for this network namespace, which has its own sysctls below `net`. Earlier versions had one for all.
+fn of_namespace(run: &Utf8Path, name: &str) -> Utf8PathBuf {
+    match std::fs::metadata("/proc/self/ns/net") {
+        Ok(namespace) if !run.join(name).exists() => run.join(format!("{name}-{}", namespace.ino())),
+        _ => run.join(name),
+    }
+}
+
 fn text(value: &[u8]) -> String {
     String::from_utf8_lossy(value.trim_ascii()).into_owned()
 }
@@ -102,18 +113,30 @@ impl Settings {
     }
 
     pub(crate) fn forwarding_ipv4(run: &Utf8Path) -> Self {
-        Self::new(run.join(".forwarding"), FORWARDING_IPV4, Change::Set("1"))
+        Self::new(of_namespace(run, FORWARDING), FORWARDING_IPV4, Change::Set("1"))
     }
 
     /// Also keeps router advertisements working: the kernel ignores them on machines that forward, unless `accept_ra` is 2.
     pub(crate) fn forwarding_ipv6(run: &Utf8Path) -> Result<Self, LocalError> {
-        let directory = run.join(".forwarding6");
+        let directory = of_namespace(run, &format!("{FORWARDING}6"));
         Ok(Self { changes: forwarding_ipv6(ROOT.into())?, ..Self::new(directory, &[], Change::ByNodes) })
     }
 
-    pub(crate) fn all(run: &Utf8Path) -> Result<[Self; 4], LocalError> {
-        let forwarding = (Self::forwarding_ipv4(run), Self::forwarding_ipv6(run)?);
-        Ok([Self::kubelet(run), Self::inotify(run), forwarding.0, forwarding.1])
+    /// Includes those of other network namespaces, without their sysctls: a cluster's namespace may be gone.
+    pub(crate) fn all(run: &Utf8Path) -> Result<Vec<Self>, LocalError> {
+        let mut all = vec![
+            Self::kubelet(run),
+            Self::inotify(run),
+            Self::forwarding_ipv4(run),
+            Self::forwarding_ipv6(run)?,
+        ];
+        for name in disk::names(run)?.iter().filter(|name| name.starts_with(FORWARDING)) {
+            let directory = run.join(name);
+            if all.iter().all(|own| own.directory != directory) {
+                all.push(Self::new(directory, &[], Change::ByNodes));
+            }
+        }
+        Ok(all)
     }
 
     fn new(directory: Utf8PathBuf, names: &[&str], change: Change) -> Self {
@@ -218,157 +241,4 @@ fn forwarding_ipv6(root: &Utf8Path) -> Result<Vec<(String, Change)>, LocalError>
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Creates the sysctls in a scratch directory, with the value 0.
-    fn machine(scratch: &tempfile::TempDir, of: fn(&Utf8Path) -> Settings) -> Settings {
-        let scratch = Utf8Path::from_path(scratch.path()).unwrap();
-        let machine = Settings { root: scratch.join("sys"), ..of(scratch) };
-        for (name, _) in &machine.changes {
-            let path = machine.root.join(name);
-            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-            std::fs::write(path, "0\n").unwrap();
-        }
-        machine
-    }
-
-    fn values(machine: &Settings) -> Vec<String> {
-        let paths = machine.changes.iter().map(|(name, _)| machine.root.join(name));
-        paths.filter_map(|path| std::fs::read_to_string(path).ok()).collect()
-    }
-
-    #[test]
-    fn last_cluster_restores_forwarding() {
-        let scratch = tempfile::tempdir().unwrap();
-        let machine = machine(&scratch, Settings::forwarding_ipv4);
-        machine.apply("one").unwrap();
-        machine.apply("one").unwrap();
-        machine.apply("two").unwrap();
-        assert_eq!(values(&machine), ["1"]);
-        machine.release("one").unwrap();
-        assert_eq!(values(&machine), ["1"]);
-        machine.release("two").unwrap();
-        assert_eq!(values(&machine), ["0\n"]);
-        machine.release("two").unwrap();
-        assert!(!machine.directory.exists());
-    }
-
-    #[test]
-    fn router_advertisements_are_accepted_while_the_machine_forwards() {
-        let scratch = tempfile::tempdir().unwrap();
-        let run = Utf8Path::from_path(scratch.path()).unwrap();
-        let root = run.join("sys");
-        let conf = root.join(IPV6_CONF);
-        for (name, value) in [
-            ("all/forwarding", "0"),
-            ("default/forwarding", "0"),
-            ("default/accept_ra", "1"),
-            ("eth0/forwarding", "0"),
-            ("eth0/accept_ra", "1"),
-            ("tun0/forwarding", "1"),
-            ("tun0/accept_ra", "0"),
-        ] {
-            let path = conf.join(name);
-            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-            std::fs::write(path, format!("{value}\n")).unwrap();
-        }
-        let read = |name: &str| std::fs::read_to_string(conf.join(name)).unwrap().trim().to_owned();
-        let machine = || Settings {
-            directory: run.join("before"),
-            root: root.clone(),
-            changes: forwarding_ipv6(&root).unwrap(),
-        };
-        machine().apply("one").unwrap();
-        assert_eq!(
-            ["all/forwarding", "eth0/accept_ra", "tun0/accept_ra", "default/accept_ra"].map(read),
-            ["1", "2", "0", "1"]
-        );
-        // The kernel writes `all/forwarding` to every link.
-        for link in ["default", "eth0", "tun0"] {
-            std::fs::write(conf.join(link).join("forwarding"), "1\n").unwrap();
-        }
-        // A link that was created meanwhile.
-        std::fs::create_dir_all(conf.join("kayak-one")).unwrap();
-        std::fs::write(conf.join("kayak-one/accept_ra"), "1\n").unwrap();
-        machine().release("one").unwrap();
-        let forwarding = ["all", "default", "eth0", "tun0"].map(|link| read(&format!("{link}/forwarding")));
-        assert_eq!(forwarding, ["0", "0", "0", "1"]);
-        assert_eq!(["eth0/accept_ra", "tun0/accept_ra", "kayak-one/accept_ra"].map(read), ["1", "0", "1"]);
-        assert!(!machine().directory.exists());
-    }
-
-    #[test]
-    fn limits_are_raised_but_not_lowered() {
-        let scratch = tempfile::tempdir().unwrap();
-        let machine = machine(&scratch, Settings::inotify);
-        machine.apply("one").unwrap();
-        assert_eq!(values(&machine), ["8192"]);
-        machine.release("one").unwrap();
-        assert_eq!(values(&machine), ["0\n"]);
-        std::fs::write(machine.root.join(INOTIFY[0]), "100000\n").unwrap();
-        machine.apply("one").unwrap();
-        assert_eq!(values(&machine), ["100000\n"]);
-    }
-
-    #[test]
-    fn only_the_last_cluster_restores_values() {
-        let scratch = tempfile::tempdir().unwrap();
-        let machine = machine(&scratch, Settings::forwarding_ipv4);
-        let run = Utf8Path::from_path(scratch.path()).unwrap();
-        machine.apply("one").unwrap();
-        assert_eq!(to_restore(run, "one").unwrap(), [("net/ipv4/ip_forward".into(), "0".into())].into());
-        assert!(to_restore(run, "two").unwrap().is_empty());
-        machine.apply("two").unwrap();
-        assert!(to_restore(run, "one").unwrap().is_empty());
-    }
-
-    #[test]
-    fn values_that_another_cluster_needs_are_no_leftovers() {
-        let scratch = tempfile::tempdir().unwrap();
-        let run = Utf8Path::from_path(scratch.path()).unwrap();
-        assert!(unused_values(run).unwrap().contains_key("kernel/panic"));
-        machine(&scratch, Settings::kubelet).apply("two").unwrap();
-        let values = unused_values(run).unwrap();
-        assert!(!values.contains_key("kernel/panic") && values.contains_key(INOTIFY[0]));
-    }
-
-    #[test]
-    fn clusters_start_and_end_at_the_same_time() {
-        let scratch = tempfile::tempdir().unwrap();
-        let machine = &machine(&scratch, Settings::forwarding_ipv4);
-        std::thread::scope(|scope| {
-            for cluster in ["one", "two"] {
-                scope.spawn(move || {
-                    for _ in 0..100 {
-                        machine.apply(cluster).unwrap();
-                        assert_eq!(values(machine), ["1"]);
-                        machine.release(cluster).unwrap();
-                    }
-                });
-            }
-        });
-        assert_eq!(values(machine), ["0\n"]);
-    }
-
-    #[test]
-    fn changes_of_kubelets_are_reverted() {
-        let scratch = tempfile::tempdir().unwrap();
-        let machine = machine(&scratch, Settings::kubelet);
-        let path = |name: &str| machine.root.join(name);
-        std::fs::remove_file(path("vm/panic_on_oom")).unwrap();
-        machine.apply("one").unwrap();
-        assert_eq!(values(&machine), ["0\n"; 5]);
-        for name in ["vm/overcommit_memory", "kernel/panic", "kernel/panic_on_oops"] {
-            std::fs::write(path(name), "10\n").unwrap();
-        }
-        // The values are already changed when the second cluster starts.
-        machine.apply("two").unwrap();
-        machine.release("one").unwrap();
-        assert_eq!(std::fs::read(path("kernel/panic")).unwrap(), b"10\n");
-        machine.release("two").unwrap();
-        assert_eq!(values(&machine), ["0\n"; 5]);
-        assert!(!path("vm/panic_on_oom").exists());
-        assert!(!machine.directory.exists());
-    }
-}
+mod tests;
