@@ -1,6 +1,7 @@
 //! Changes sysctls that the machine shares with clusters, and restores them when the last cluster is gone.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 
 use camino::{Utf8Path, Utf8PathBuf};
@@ -147,7 +148,12 @@ impl Settings {
     /// Stores the old values if this is the first cluster, then changes the sysctls.
     pub(crate) fn apply(&self, cluster: &str) -> Result<(), LocalError> {
         let _lock = loop {
-            disk::create_directory(&self.directory, 0o755)?;
+            match disk::create_directory(&self.directory, 0o755) {
+                // Another process removed it between `mkdir` and the check that it is a directory.
+                Err(LocalError::Write { source, .. })
+                    if source.kind() == ErrorKind::AlreadyExists && !self.directory.is_file() => {}
+                created => created?,
+            }
             if let Some(lock) = self.lock()? {
                 break lock;
             }
