@@ -104,7 +104,7 @@ pub enum Step {
         node: String,
         file: Utf8PathBuf,
     },
-    /// Deletes the object and the pods of a node that exists only in restored data.
+    /// Deletes the object and the pods of a node that is dead and to be removed, or exists only in restored data.
     ForgetNode(String),
     /// Write files of a node, by their absolute paths there.
     WriteFiles {

@@ -250,7 +250,8 @@ fn inject(rollout: Rollout<'_>, later: &BTreeSet<ObjectId>) -> (Phase, Vec<Objec
     }
     let parts = rollout.take(&mut apply);
     let revert = (!revert.is_empty()).then_some(Step::Revert(revert));
-    let steps = recover::forget_nodes(desired).chain(Step::apply(apply)).chain(revert).collect();
+    let dead = if parts.is_empty() { Vec::new() } else { remove::forget_dead(desired, seen) };
+    let steps = recover::forget_nodes(desired).chain(dead).chain(Step::apply(apply)).chain(revert).collect();
     (Phase { id: PhaseId::Inject, steps, gate: Vec::new() }, parts)
 }
 

@@ -28,6 +28,13 @@ pub(super) fn phase(desired: &Desired<'_>, seen: &Observed) -> Phase {
     delete(steps, objects)
 }
 
+/// Deletes the objects of dead nodes that the user named. The control plane's pods tolerate dead nodes, so a rollout would
+/// wait for ever for one that is scheduled there.
+pub(super) fn forget_dead(desired: &Desired<'_>, seen: &Observed) -> Vec<Step> {
+    let is_named = |node: &&String| desired.named.remove.iter().any(|name| node_id(node).is_called(name));
+    seen.stale_nodes_down.iter().filter(is_named).cloned().map(Step::ForgetNode).collect()
+}
+
 fn delete(mut steps: Vec<Step>, objects: Vec<ObjectId>) -> Phase {
     let gate = objects.iter().cloned().map(Check::Absent).collect();
     if !objects.is_empty() {

@@ -67,6 +67,17 @@ fn outdated(yaml: &str) -> Fleet {
 }
 
 #[test]
+fn dead_controller_gets_no_pods_of_the_rollout_that_its_removal_causes() {
+    let (mut fleet, dead) = (changed("controllers: 3", "controllers: 2"), "controller-2".to_owned());
+    (fleet.seen.stale_nodes, fleet.seen.stale_nodes_down) =
+        ([(dead.clone(), true)].into(), [dead.clone()].into());
+    fleet.named.remove = [format!("node/{dead}")].into();
+    let plan = fleet.plan();
+    let forgets = steps(&plan).iter().position(|step| **step == Step::ForgetNode(dead.clone())).unwrap();
+    assert!(steps(&plan)[..forgets].iter().all(|step| !matches!(step, Step::Apply(_))), "{plan}");
+}
+
+#[test]
 fn upgrade_changes_one_part_after_another() {
     insta::assert_snapshot!("upgrade", outdated("controllers: 3\nworkers: 1").plan());
 }
