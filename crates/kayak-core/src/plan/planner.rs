@@ -332,17 +332,17 @@ fn verify(desired: &Desired<'_>, seen: &Observed, before: &[Phase]) -> Phase {
     let workloads = desired.objects.iter().filter(|id| id.api_version == "apps/v1");
     gate.extend(workloads.cloned().map(Check::RolledOut));
     // A machine that joined has no workloads, and may not list pods.
-    if cluster.joined.is_none() {
-        gate.extend(restarted(seen, before).map(Check::PodsRestarted));
+    if cluster.joined.is_none() && may_show_former_pods(desired, seen, before) {
+        gate.extend(each(Check::PodsRestarted));
     }
     gate.retain(|check| can_hold(cluster, check));
     Phase { id: PhaseId::Verify, steps: Vec::new(), gate }
 }
 
-/// The nodes that these phases start, and that existed before.
-fn restarted<'a>(seen: &'a Observed, phases: &'a [Phase]) -> impl Iterator<Item = String> + 'a {
-    let steps = || phases.iter().flat_map(|phase| &phase.steps);
-    let is_started = move |name: &String| steps().any(|step| *step == Step::StartNode(name.clone()));
-    let existing = seen.nodes.iter().filter(|(_, node)| node.container != ContainerState::Absent);
-    existing.map(|(name, _)| name.clone()).filter(is_started)
+/// Whether the API may show pods as they were before a restart. That concerns all nodes: others may have started by
+/// themselves, and their kubelets still wait for the API.
+fn may_show_former_pods(desired: &Desired<'_>, seen: &Observed, phases: &[Phase]) -> bool {
+    let has_run = seen.nodes.values().any(|node| node.container != ContainerState::Absent);
+    let starts = phases.iter().flat_map(|phase| &phase.steps).any(|step| matches!(step, Step::StartNode(_)));
+    recover::etcd(desired).is_some() || (has_run && (starts || seen.api.known().is_err()))
 }

@@ -47,10 +47,11 @@ async fn listed(cluster: &ClusterHandle, node: &str) -> Result<Vec<Value>, Strin
     Ok(list.into_iter().map(api::whole).filter(|pod| is_wanted(pod, &workloads)).collect())
 }
 
-/// Checkpoints have the labels of their workloads, and pods that have ended stay listed.
+/// Checkpoints have the labels of their workloads, charts may use the same names, and pods that have ended stay listed.
 fn is_wanted(pod: &Value, workloads: &[String]) -> bool {
     let metadata = &pod["metadata"];
     workloads.iter().any(|name| metadata["labels"]["app.kubernetes.io/name"] == name.as_str())
+        && metadata["labels"]["app.kubernetes.io/managed-by"] == "kayak"
         && matches!(metadata["ownerReferences"][0]["kind"].as_str(), Some("DaemonSet" | "ReplicaSet"))
         && metadata["deletionTimestamp"].is_null()
         && !matches!(pod["status"]["phase"].as_str(), Some("Failed" | "Succeeded"))
@@ -83,12 +84,15 @@ mod tests {
     #[test]
     fn only_pods_that_workloads_need_are_waited_for() {
         let is_wanted = |name: &str, owner: &str, phase: &str| {
-            let metadata = json!({ "labels": { "app.kubernetes.io/name": name }, "ownerReferences": [{ "kind": owner }] });
+            let (name, manager) = name.split_once(" of ").unwrap_or((name, "kayak"));
+            let labels = json!({ "app.kubernetes.io/name": name, "app.kubernetes.io/managed-by": manager });
+            let metadata = json!({ "labels": labels, "ownerReferences": [{ "kind": owner }] });
             is_wanted(&json!({ "metadata": metadata, "status": { "phase": phase } }), &["coredns".into()])
         };
         assert!(is_wanted("coredns", "ReplicaSet", "Pending"));
         assert!(!is_wanted("coredns", "ReplicaSet", "Failed"));
         assert!(!is_wanted("coredns", "Node", "Running"));
+        assert!(!is_wanted("coredns of Helm", "ReplicaSet", "Running"));
         assert!(!is_wanted("other", "ReplicaSet", "Running"));
     }
 }
