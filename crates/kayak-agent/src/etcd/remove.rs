@@ -3,12 +3,17 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use kayak_core::chain::chain;
 use kayak_core::node::EtcdClient;
 
 use super::{Client, ClientError, LocalMember, Member};
 use crate::agent::{self, AgentError};
+
+/// etcd refuses a removal with these words until the members that stay have been connected for 5 s (`HealthInterval`).
+const UNHEALTHY: &str = "unhealthy cluster";
+const CONNECTED_AFTER: Duration = Duration::from_secs(8);
 
 #[derive(Debug, thiserror::Error)]
 pub enum RemoveError {
@@ -83,8 +88,19 @@ fn check_quorum(node: &str, members: &[Member], answering: &BTreeSet<&str>) -> R
 }
 
 async fn remove_member(client: &Client, node: &str, id: u64) -> Result<(), RemoveError> {
-    let removed = client.remove(id).await;
-    removed.map(drop).map_err(|source| RemoveError::Refused { node: node.into(), source })
+    let start = Instant::now();
+    loop {
+        match client.remove(id).await {
+            Err(error) if error.to_string().ends_with(UNHEALTHY) && start.elapsed() < CONNECTED_AFTER => {
+                tokio::time::sleep(CONNECTED_AFTER / 20).await;
+            }
+            removed => {
+                return removed
+                    .map(drop)
+                    .map_err(|source| RemoveError::Refused { node: node.into(), source });
+            }
+        }
+    }
 }
 
 /// Fails if the other members would lose their quorum without the member of `node`.
