@@ -6,6 +6,7 @@
 use std::fmt::Write as _;
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use serde_json::Value;
@@ -81,10 +82,14 @@ fn assert_cluster_works(name: &str, ranges: &str, families: &[bool]) {
 pub struct World {
     pub machine: Netns,
     pub internet: Netns,
+    /// The clusters of all worlds have the same ranges, which kayak refuses for two at a time.
+    _alone: MutexGuard<'static, ()>,
 }
 
 impl World {
     pub fn new() -> Self {
+        static ONE: Mutex<()> = Mutex::new(());
+        let alone = ONE.lock().unwrap_or_else(PoisonError::into_inner);
         let (machine, internet) = (Netns::new(), Netns::new());
         let addresses = [["192.0.2.1/24", "192.0.2.2/24"], ["2001:db8:65::1/64", "2001:db8:65::2/64"]];
         machine.link("e2e-wan", &internet, &addresses);
@@ -116,7 +121,7 @@ impl World {
                 tentative => Err(tentative),
             });
         }
-        Self { machine, internet }
+        Self { machine, internet, _alone: alone }
     }
 
     /// The parts of the machine's network that a cluster changes.
