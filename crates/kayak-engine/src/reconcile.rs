@@ -205,7 +205,7 @@ fn report_exceptions(decision: &Decision, named: &Named, report: Listener<'_>) {
             }
         }
     }
-    let is_removed = |id: &ObjectId| is_pruned(id) || named.remove.iter().any(|name| id.is_called(name));
+    let is_removed = |id: &ObjectId| is_pruned(id) || named.removes(id);
     for object in observed.stale_objects().into_iter().filter(|id| !is_removed(id)) {
         report(Event::Stale { object });
     }

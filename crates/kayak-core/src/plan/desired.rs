@@ -72,6 +72,11 @@ fn candidates(there: &[String]) -> String {
 }
 
 impl Named {
+    /// Whether the user has named an object for removal.
+    pub fn removes(&self, id: &ObjectId) -> bool {
+        self.remove.iter().any(|name| id.is_called(name))
+    }
+
     pub fn keeping_programs() -> Self {
         Self { keep_programs: true, ..Self::default() }
     }

@@ -13,7 +13,7 @@ use crate::object::ObjectId;
 /// Removes what the user named: first the pods, while the kubelet can end them, then a controller's vote, then the
 /// node, then its objects.
 pub(super) fn phase(desired: &Desired<'_>, seen: &Observed) -> Phase {
-    let named = |id: &ObjectId| desired.named.remove.iter().any(|name| id.is_called(name));
+    let named = |id: &ObjectId| desired.named.removes(id);
     let objects: Vec<_> = match &seen.api {
         Fact::Unknown(_) => Vec::new(),
         Fact::Known(_) => seen.stale_objects().into_iter().filter(named).collect(),
@@ -31,7 +31,7 @@ pub(super) fn phase(desired: &Desired<'_>, seen: &Observed) -> Phase {
 /// Deletes the objects of dead nodes that the user named. The control plane's pods tolerate dead nodes, so a rollout would
 /// wait for ever for one that is scheduled there.
 pub(super) fn forget_dead(desired: &Desired<'_>, seen: &Observed) -> Vec<Step> {
-    let is_named = |node: &&String| desired.named.remove.iter().any(|name| node_id(node).is_called(name));
+    let is_named = |node: &&String| desired.named.removes(&node_id(node));
     seen.stale_nodes_down.iter().filter(is_named).cloned().map(Step::ForgetNode).collect()
 }
 

@@ -14,7 +14,7 @@ pub(super) fn of(desired: &Desired<'_>, seen: &Observed, core: &[&Node]) -> Vec<
         return core.first().map(|node| Skipped::TemporaryStays(node.name.clone())).into_iter().collect();
     }
     let network = desired.cluster.pod_network().is_none().then_some(Skipped::OwnPodNetwork);
-    let named = |node: &&String| desired.named.remove.iter().any(|name| node_id(node).is_called(name));
+    let named = |node: &&String| desired.named.removes(&node_id(node));
     let dead = seen.stale_nodes_down.iter().filter(|node| !named(node)).cloned().map(Skipped::DeadNode);
     let absent = absent_nodes(desired, seen).map(|id| Skipped::NotJoined(id.name.clone()));
     network.into_iter().chain(dead).chain(absent).collect()

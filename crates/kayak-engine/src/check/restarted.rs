@@ -1,7 +1,7 @@
 //! Whether the system pods of a node that restarted are ready again.
 
 use kayak_core::chain::chain;
-use kayak_core::object::{Object, ObjectId};
+use kayak_core::object::{MANAGED_BY, Object, ObjectId};
 use kayak_core::pods::State;
 use kube::api::ListParams;
 use serde_json::Value;
@@ -51,7 +51,7 @@ async fn listed(cluster: &ClusterHandle, node: &str) -> Result<Vec<Value>, Strin
 fn is_wanted(pod: &Value, workloads: &[String]) -> bool {
     let metadata = &pod["metadata"];
     workloads.iter().any(|name| metadata["labels"]["app.kubernetes.io/name"] == name.as_str())
-        && metadata["labels"]["app.kubernetes.io/managed-by"] == "kayak"
+        && metadata["labels"][MANAGED_BY] == "kayak"
         && matches!(metadata["ownerReferences"][0]["kind"].as_str(), Some("DaemonSet" | "ReplicaSet"))
         && metadata["deletionTimestamp"].is_null()
         && !matches!(pod["status"]["phase"].as_str(), Some("Failed" | "Succeeded"))
