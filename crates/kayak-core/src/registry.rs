@@ -21,6 +21,8 @@ pub const WRITTEN: &str = "/etc/kubernetes/containerd/registries";
 /// The prefix of a second name for each image that a user loaded. Pulling an image again, as `imagePullPolicy: Always` does,
 /// replaces its first name, and the label that protects it.
 pub const LOADED: &str = "kayak.local/loaded/";
+/// Written after images were loaded, to wake the agent.
+pub const LOADED_FILE: &str = "/run/kayak/images/loaded";
 /// The directory for all registries that have none.
 pub const ALL_REGISTRIES: &str = "_default";
 

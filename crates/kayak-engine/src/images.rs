@@ -10,7 +10,7 @@ use std::time::SystemTime;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_bundle::is_own_image;
-use kayak_core::registry::LOADED;
+use kayak_core::registry::{LOADED, LOADED_FILE};
 
 use crate::driver::{Driver, DriverError, ExecIo, NodeId};
 
@@ -86,7 +86,7 @@ impl Images {
         let fail = |source| ImageError::Read { images: self.source.clone(), source };
         let mut input = tokio::fs::File::from_std(rewound.map_err(fail)?);
         let id = self.id.to_string();
-        let mut command = ["bash", "-c", LOAD, "load", &id, LOADED].map(str::to_owned).to_vec();
+        let mut command = ["bash", "-c", LOAD, "load", &id, LOADED, LOADED_FILE].map(str::to_owned).to_vec();
         command.extend(self.name.iter().map(|name| format!("--index-name={name}")));
         let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
         let io = ExecIo::Streams { stdin: &mut input, stdout: &mut stdout, stderr: &mut stderr };

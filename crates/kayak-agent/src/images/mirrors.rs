@@ -1,5 +1,6 @@
-//! Configures the controllers' image servers as mirrors of all registries.
+//! Configures the controllers' image servers as mirrors of registries.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::ffi::OsString;
 use std::io;
@@ -8,12 +9,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use fs_err as fs;
+use futures::StreamExt as _;
 use kayak_core::names::KUBE_APISERVER;
 use kayak_core::node::Status;
 use kayak_core::paths::{CA_FILE, KUBELET_PKI};
 use kayak_core::ports::IMAGES_PORT;
 use kayak_core::registry::{ALL_REGISTRIES, REGISTRIES_DIR, REGISTRIES_WITH_MIRRORS_DIR};
 
+use super::served::{self, Registries};
 use crate::status::StatusStore;
 use crate::{content, files};
 
@@ -21,7 +24,13 @@ const HOSTS: &str = "hosts.toml";
 const RETRY: Duration = Duration::from_secs(1);
 const SUBJECT: &str = "image mirrors";
 
-/// Writes the mirrors now, and whenever registries or the other controllers change. `own` is the address of this node's
+struct Mirror {
+    address: SocketAddr,
+    /// While they are unknown, it is a mirror of all.
+    registries: Option<Registries>,
+}
+
+/// Writes the mirrors now, and whenever registries, controllers or their images change. `own` is the address of this node's
 /// server: kubelets pull images with the tag `latest` even if they have them.
 pub(crate) async fn run(own: Option<SocketAddr>, status_store: StatusStore) {
     loop {
@@ -32,18 +41,31 @@ pub(crate) async fn run(own: Option<SocketAddr>, status_store: StatusStore) {
 }
 
 async fn follow(own: Option<SocketAddr>, status_store: &StatusStore) -> io::Result<Infallible> {
+    loop {
+        let now = controllers(&status_store.status());
+        let others = now.iter().map(|address| SocketAddr::new(*address, IMAGES_PORT));
+        tokio::select! {
+            failed = follow_servers(own.into_iter().chain(others).collect(), status_store) => return failed,
+            _ = status_store.wait(|status| controllers(status) != now) => {}
+        }
+    }
+}
+
+async fn follow_servers(servers: Vec<SocketAddr>, status_store: &StatusStore) -> io::Result<Infallible> {
     let (from, to) = (Path::new(REGISTRIES_DIR), Path::new(REGISTRIES_WITH_MIRRORS_DIR));
+    let lists = servers.iter().enumerate();
+    let lists = lists.map(|(index, at)| served::follow(*at).map(move |list| (index, list)).boxed());
+    let mut lists = futures::stream::select_all(lists);
+    let mut mirrors: Vec<_> = servers.iter().map(|&address| Mirror { address, registries: None }).collect();
     loop {
         let hosts = registries(from)?.into_iter().map(|name| from.join(name).join(HOSTS));
         // The last one is for new registries.
         let watch = content::Watch::new(hosts.chain([from.join(HOSTS)]))?;
-        let now = controllers(&status_store.status());
-        let others = now.iter().map(|address| SocketAddr::new(*address, IMAGES_PORT));
-        write(from, to, &own.into_iter().chain(others).collect::<Vec<_>>())?;
+        write(from, to, &mirrors)?;
         status_store.resolved(SUBJECT);
         tokio::select! {
             event = watch.event() => event?,
-            _ = status_store.wait(|status| controllers(status) != now) => {}
+            Some((index, list)) = lists.next() => mirrors[index].registries = list,
         }
     }
 }
@@ -62,10 +84,19 @@ fn registries(directory: &Path) -> io::Result<Vec<OsString>> {
 }
 
 /// Copies the settings of all registries, with mirrors. containerd reads them at every pull.
-fn write(from: &Path, to: &Path, servers: &[SocketAddr]) -> io::Result<()> {
-    for name in registries(from)?.into_iter().chain([ALL_REGISTRIES.into()]) {
+fn write(from: &Path, to: &Path, mirrors: &[Mirror]) -> io::Result<()> {
+    let served = mirrors.iter().flat_map(|mirror| mirror.registries.iter().flatten()).map(OsString::from);
+    let mut names: BTreeSet<_> = served.chain([ALL_REGISTRIES.into()]).collect();
+    names.extend(registries(from)?);
+    for former in registries(to)?.iter().filter(|name| !names.contains(*name)) {
+        fs::remove_dir_all(to.join(former))?;
+    }
+    for name in names {
+        let serves =
+            |mirror: &&Mirror| mirror.registries.as_ref().is_none_or(|all| all.iter().any(|it| name == **it));
+        let servers: Vec<_> = mirrors.iter().filter(serves).map(|mirror| mirror.address).collect();
         let own = files::read_if_exists(&from.join(&name).join(HOSTS))?.unwrap_or_default();
-        let hosts = with_mirrors(&String::from_utf8_lossy(&own), servers);
+        let hosts = with_mirrors(&String::from_utf8_lossy(&own), &servers);
         files::write(&to.join(&name).join(HOSTS), hosts.as_bytes())?;
     }
     Ok(())
@@ -89,21 +120,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mirrors_are_tried_before_each_registry() {
+    fn mirrors_are_tried_before_the_registries_of_their_images() {
         let root = tempfile::tempdir().unwrap();
         let (from, to) = (root.path().join("from"), root.path().join("to"));
         let own = "server = \"https://a\"\n\n[host.\"https://a\"]\nca = \"x\"\n";
         files::write(&from.join("a/hosts.toml"), own.as_bytes()).unwrap();
-        write(&from, &to, &["10.0.0.2:7444".parse().unwrap(), "[fd00::2]:7444".parse().unwrap()]).unwrap();
+        let known =
+            Mirror { address: "10.0.0.2:7444".parse().unwrap(), registries: Some(["b".into()].into()) };
+        let unknown = Mirror { address: "[fd00::2]:7444".parse().unwrap(), registries: None };
+        write(&from, &to, &[known, unknown]).unwrap();
+        let text = |name: &str| std::fs::read_to_string(to.join(name).join("hosts.toml")).unwrap();
         let hosts = |name: &str| -> Vec<String> {
-            let text = std::fs::read_to_string(to.join(name).join("hosts.toml")).unwrap();
-            text.lines().filter(|line| line.contains("https://")).map(str::to_owned).collect()
+            text(name).lines().filter(|line| line.contains("https://")).map(str::to_owned).collect()
         };
-        let mirrors = [r#"[host."https://10.0.0.2:7444"]"#, r#"[host."https://[fd00::2]:7444"]"#];
-        assert_eq!(hosts("_default"), mirrors);
-        let [first, second] = mirrors;
-        assert_eq!(hosts("a"), [r#"server = "https://a""#, first, second, r#"[host."https://a"]"#]);
+        let [known, unknown] = [r#"[host."https://10.0.0.2:7444"]"#, r#"[host."https://[fd00::2]:7444"]"#];
+        assert_eq!(hosts("_default"), [unknown]);
+        assert_eq!(hosts("a"), [r#"server = "https://a""#, unknown, r#"[host."https://a"]"#]);
+        assert_eq!(hosts("b"), [known, unknown]);
         write(&from, &to, &[]).unwrap();
-        assert_eq!(std::fs::read_to_string(to.join("a/hosts.toml")).unwrap(), own);
+        assert_eq!(text("a"), own);
+        assert!(!to.join("b").exists());
     }
 }

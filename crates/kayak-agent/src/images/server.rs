@@ -24,6 +24,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::request::Wanted;
+use super::served::{self, Served};
 use crate::cluster::{self, ApiError};
 use crate::https_server::{Failure, Server, Stream};
 use crate::programs;
@@ -38,17 +39,21 @@ type Body = StreamBody<BoxStream<'static, io::Result<Frame<Bytes>>>>;
 
 pub(crate) async fn run(address: SocketAddr, kubeconfig: String, status_store: StatusStore) {
     let server = Server { subject: "image server", address, verifies_clients: true };
-    server.run(&status_store, move |stream| serve(stream, kubeconfig)).await;
+    let served = Served::default();
+    let shared = served.clone();
+    let serving = server.run(&status_store, move |stream| serve(stream, kubeconfig, shared));
+    tokio::join!(serving, served.run(&status_store));
 }
 
-async fn serve(stream: Stream, kubeconfig: String) -> Result<(), Failure> {
+async fn serve(stream: Stream, kubeconfig: String, served: Served) -> Result<(), Failure> {
     const STRANGER: &str = "the client is no node of the cluster";
     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
     let node = certificate.and_then(|certificate| node_of(certificate)).ok_or(STRANGER)?;
     if !is_in_cluster(&kubeconfig, &node).await? {
         return Err(STRANGER.into());
     }
-    let service = service_fn(|request| async move { Ok::<_, Infallible>(answer(&request).await) });
+    let served = &served;
+    let service = service_fn(|request| async move { Ok::<_, Infallible>(answer(&request, served).await) });
     Ok(http1::Builder::new().timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), service).await?)
 }
 
@@ -76,7 +81,7 @@ async fn is_in_cluster(kubeconfig: &str, node: &str) -> Result<bool, Failure> {
     Ok(false)
 }
 
-async fn answer(request: &Request<Incoming>) -> Response<Body> {
+async fn answer(request: &Request<Incoming>, served: &Served) -> Response<Body> {
     if ![Method::GET, Method::HEAD].contains(request.method()) {
         return empty(StatusCode::METHOD_NOT_ALLOWED);
     }
@@ -84,7 +89,13 @@ async fn answer(request: &Request<Incoming>) -> Response<Body> {
     if uri.path() == programs::URL_PATH {
         return send_programs();
     }
-    let Some(wanted) = Wanted::parse(uri.path(), uri.query().unwrap_or_default()) else {
+    let query = uri.query().unwrap_or_default();
+    if uri.path() == served::URL_PATH {
+        let list = served.answer(query).await;
+        return list
+            .map_or_else(|| empty(StatusCode::SERVICE_UNAVAILABLE), |list| body(io::Cursor::new(list)));
+    }
+    let Some(wanted) = Wanted::parse(uri.path(), query) else {
         return empty(StatusCode::NOT_FOUND);
     };
     // The client asks the next controller.
@@ -102,7 +113,7 @@ async fn answer(request: &Request<Incoming>) -> Response<Body> {
 
 fn send_programs() -> Response<Body> {
     match programs::archive() {
-        Ok(archive) => Response::new(StreamBody::new(chunks(archive).boxed())),
+        Ok(archive) => body(archive),
         Err(error) => {
             tracing::warn!("failed to pack this node's programs: {error}");
             empty(StatusCode::INTERNAL_SERVER_ERROR)
@@ -120,7 +131,7 @@ fn path_of(digest: &str) -> Option<PathBuf> {
 async fn send(path: &Path, blob: &Descriptor) -> Option<Response<Body>> {
     let file = File::open(path).await.ok()?;
     let length = file.metadata().await.ok()?.len();
-    let mut response = Response::new(StreamBody::new(chunks(file).boxed()));
+    let mut response = body(file);
     let headers = response.headers_mut();
     headers.insert(CONTENT_LENGTH, length.into());
     headers.insert(CONTENT_TYPE, HeaderValue::from_str(&blob.media_type).ok()?);
@@ -128,14 +139,13 @@ async fn send(path: &Path, blob: &Descriptor) -> Option<Response<Body>> {
     Some(response)
 }
 
-fn chunks(
-    file: impl AsyncRead + Send + Unpin,
-) -> impl futures::Stream<Item = io::Result<Frame<Bytes>>> + Send {
-    stream::try_unfold(file, |mut file| async move {
+fn body(content: impl AsyncRead + Send + Unpin + 'static) -> Response<Body> {
+    let chunks = stream::try_unfold(content, |mut content| async move {
         let mut chunk = Vec::with_capacity(CHUNK);
-        let read = file.read_buf(&mut chunk).await?;
-        Ok((read > 0).then(|| (Frame::data(chunk.into()), file)))
-    })
+        let read = content.read_buf(&mut chunk).await?;
+        Ok((read > 0).then(|| (Frame::data(chunk.into()), content)))
+    });
+    Response::new(StreamBody::new(chunks.boxed()))
 }
 
 fn empty(status: StatusCode) -> Response<Body> {

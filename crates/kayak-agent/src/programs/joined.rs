@@ -17,7 +17,7 @@ use kayak_core::format::AGENT;
 use kayak_core::names::{AGENT_DIGEST, KUBE_APISERVER, UPDATE_FROM};
 use kayak_core::node::Status;
 use kayak_core::object::digest;
-use kayak_core::paths::{CA_FILE, KUBELET_KUBECONFIG, KUBELET_PKI};
+use kayak_core::paths::KUBELET_KUBECONFIG;
 use kayak_core::ports::IMAGES_PORT;
 use kube::api::{Api, Patch, PatchParams};
 use kube::runtime::watcher;
@@ -26,11 +26,10 @@ use serde_json::{Value, json};
 
 use super::{URL_PATH, install};
 use crate::cluster::{self, ApiError, ClusterError};
-use crate::files;
 use crate::http_client::{self, HttpError};
 use crate::raw::Raw;
 use crate::status::StatusStore;
-use crate::tls::{Identity, TlsClient};
+use crate::{files, images};
 
 const ARCHIVES: &str = "/var/lib/kayak/programs";
 const DOWNLOAD: &str = "/var/lib/kayak/programs/download.tar";
@@ -158,10 +157,7 @@ fn server_of(controller: &str, status_store: &StatusStore) -> Result<SocketAddr,
 /// Downloads the programs and installs them.
 async fn download(server: SocketAddr) -> Result<(), JoinedError> {
     tracing::info!(%server, "downloading programs");
-    let pair = Path::new(KUBELET_PKI).join("kubelet-client-current.pem");
-    let identity = Identity { cert: pair.clone(), key: pair };
-    let tls =
-        TlsClient::new(&server.ip().to_string(), CA_FILE.into(), Some(identity)).map_err(HttpError::Tls)?;
+    let tls = images::client(server)?;
     fs::create_dir_all(ARCHIVES)?;
     let mut file = fs::tokio::File::create(DOWNLOAD).await?;
     http_client::download(server, &tls, URL_PATH, &mut file).await?;

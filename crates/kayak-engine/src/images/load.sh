@@ -1,9 +1,9 @@
 # Loads the images on its standard input into a running node, and prints their names. Its arguments are an ID for this load, a
-# prefix for second names, and options for `ctr images import`.
+# prefix for second names, the file that wakes the agent, and options for `ctr images import`.
 set -euo pipefail
 ctr() { command ctr --namespace k8s.io images "$@"; }
-id=$1 prefix=$2
-shift 2
+id=$1 prefix=$2 signal=$3
+shift 3
 
 # "pinned" protects images from the kubelet's garbage collection.
 ctr import --snapshotter overlayfs --label io.cri-containerd.pinned=pinned --label "kayak/load=$id" "$@" - >&2
@@ -15,6 +15,8 @@ names=$(ctr list --quiet "labels.\"kayak/load\"==$id" | grep -vxF "<none>") || {
 for name in $names; do
     ctr tag --local --force --skip-reference-check "$name" "$prefix$name" >&2
 done
+mkdir -p "${signal%/*}"
+: > "$signal"
 # containerd does not sync what it unpacks: after a power cut, the files could be empty.
 sync --file-system /var/lib/containerd
 printf '%s\n' "$names"

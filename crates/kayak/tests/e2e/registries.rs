@@ -40,9 +40,7 @@ pub fn images_are_pulled_from_private_registry() {
         run(&cluster, pod, image);
         let field = format!("--field-selector=involvedObject.name={pod}");
         let events = ["get", "events", &field, "-o", "jsonpath={.items[*].message}"];
-        cluster.wait_for(&events, |messages| messages.contains("ErrImagePull"));
-        // The event says "not found": docs/decisions/images.md.
-        cluster.expect(0, &["node", "logs", FIRST, "containerd"], &[reason]);
+        cluster.wait_for(&events, |messages| messages.contains(reason));
         cluster.kubectl(&["delete", "pod", pod, "--now"]);
     }
     assert_password_is_private(&cluster);
