@@ -24,7 +24,7 @@ pub fn plan(desired: &Desired<'_>, seen: &Observed) -> Plan {
     let core = core(desired, seen);
     let temporary = needs_temporary(desired, seen, &core);
     let new_nodes = new_nodes(desired, seen, &core);
-    let later =
+    let later: BTreeSet<_> =
         new_nodes.iter().map(|node| node_id(&node.name)).chain(label::losing(desired, seen)).collect();
     let rollout = Rollout { desired, seen, temporary };
     let (inject, parts) = inject(rollout, &later);
@@ -43,9 +43,13 @@ pub fn plan(desired: &Desired<'_>, seen: &Observed) -> Plan {
     }
     phases.extend(rollouts);
     phases.extend(role::phases(rollout, &core));
+    let mut self_hosted = self_hosted(desired);
+    if later.is_empty() && temporary_hosts(seen, &core, temporary).next().is_some() {
+        self_hosted.gate.extend(unfinished_rollouts(desired, seen));
+    }
     phases.extend([
         join,
-        self_hosted(desired),
+        self_hosted,
         hand_over(desired, seen, &core, temporary, &new_nodes),
         roles(later),
         pivot(seen, &core, temporary),
@@ -267,6 +271,18 @@ fn answers<'a>(
 fn self_hosted(desired: &Desired<'_>) -> Phase {
     let gate = answers(desired, |name| name != KUBE_APISERVER).collect();
     Phase { id: PhaseId::SelfHosted, steps: Vec::new(), gate }
+}
+
+/// An instance that answers although its workload is not rolled out may belong to a deleted workload, and end after the
+/// hand-over. Returns gates for such rollouts, unless they may have to wait for a dead node.
+fn unfinished_rollouts(desired: &Desired<'_>, seen: &Observed) -> Vec<Check> {
+    if desired.named.recover.is_some() || !seen.stale_nodes.is_empty() {
+        return Vec::new();
+    }
+    let answers =
+        |id: &&ObjectId| is_control_plane(id) && seen.holding.contains(&Check::Answers(id.name.clone()));
+    let rollouts = desired.objects.iter().filter(answers).cloned().map(Check::RolledOut);
+    rollouts.filter(|check| !seen.holding.contains(check)).collect()
 }
 
 /// The new controller manager and scheduler take the lead while the new API server, the slowest component, still

@@ -156,15 +156,16 @@ async fn upgrade_with_other_images() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn deleted_scheduler() {
-    let (start, desired) = (up().await, UpRequest::default());
-    let scheduler = Key::of(&ObjectId::in_system("apps/v1", "Deployment", "kube-scheduler"));
-    assert!(start.sim.change_etcd(|etcd| etcd.delete(&scheduler)));
-    start.wait(10).await;
-    Undisturbed::from(&start, &desired, OwnersFields::new())
-        .await
-        .is_reached_after(KILL_OR_CUT_POWER, 20)
-        .await;
+async fn deleted_workload_of_the_control_plane() {
+    // At first its pod still answers.
+    for (name, ticks) in [("kube-scheduler", 10), ("kube-controller-manager", 0)] {
+        let (start, desired) = (up().await, UpRequest::default());
+        let workload = Key::of(&ObjectId::in_system("apps/v1", "Deployment", name));
+        assert!(start.sim.change_etcd(|etcd| etcd.delete(&workload)));
+        start.wait(ticks).await;
+        let undisturbed = Undisturbed::from(&start, &desired, OwnersFields::new()).await;
+        undisturbed.is_reached_after(KILL_OR_CUT_POWER, 20).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
