@@ -3,6 +3,7 @@
 CARGO_TARGET := target/$(shell rustc -vV | sed -n 's/^host: //p')/release
 KAYAK        := $(CARGO_TARGET)/kayak
 CARGO_TEST   := cargo test --release --workspace --locked
+STARTED      := $(shell date +%s)
 # Flags of `kayak up`: `make up UP_FLAGS="--config cluster.yaml"`.
 UP_FLAGS     ?=
 
@@ -35,6 +36,7 @@ down: ## Remove it
 	$(KAYAK) down --yes
 
 test: check unit e2e ## Every test, the cheapest first
+	@echo "\`make test\` took $$(date -u -d @$$(($$(date +%s) - $(STARTED))) +%T)"
 
 check: deps-check ## Formatting, lints, licences
 	cargo fmt --check

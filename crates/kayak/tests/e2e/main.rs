@@ -73,7 +73,6 @@ const ALONE: Scenarios<fn()> = scenarios![
     preflight::invalid_arguments_and_files_change_nothing,
     preflight::all_errors_are_reported_before_anything_changes,
     preflight::root_in_a_user_namespace_is_refused,
-    bundle::exported_bundle_is_verified_and_imported,
     inventory::down_reports_leftovers_with_their_remedy,
 ];
 
@@ -120,7 +119,6 @@ const ONE_NODE: Scenarios<stage::OnCluster> = scenarios![
     node::killed_units_restart_without_their_containers,
     node::killed_api_server_and_etcd_restart,
     repairs::status_names_the_command_that_repairs_each_workload,
-    repairs::deleted_node_is_registered_again,
     power_loss::bad_rollout_keeps_old_api_server_serving_and_survives_power_loss,
     certificates::cluster_resumes_after_its_certificates_expired,
 ];
@@ -131,7 +129,6 @@ const OWN_CLUSTER: Scenarios<fn()> = scenarios![
     backup::cluster_returns_to_its_backup,
     recovery::recover_restores_deleted_control_plane,
     host_network::only_the_configured_interface_reaches_the_cluster,
-    settings::settings_take_effect,
     interrupted_runs::second_run_is_refused_while_the_first_one_works,
 ];
 
@@ -143,7 +140,6 @@ const SIX_NODES: Scenarios<stage::OnCluster> = scenarios![
     six_nodes::faults::partitioned_leader_accepts_no_writes,
     six_nodes::faults::clients_continue_when_a_controller_loses_its_disk,
     six_nodes::power_loss::all_nodes_recover_from_power_loss,
-    six_nodes::power_loss::recover_rebuilds_etcd_after_two_controllers_are_lost,
 ];
 
 /// Scenarios with `machines`: containers that boot systemd and sshd.
@@ -152,6 +148,8 @@ const MACHINES: Scenarios<fn()> = scenarios![machines::laptop_manages_three_mach
 // Scenarios that only `make soak` runs, or `--include-ignored`. The comments name cheaper tests of the same behaviour.
 
 const ALONE_SOAK: Scenarios<fn()> = scenarios![
+    // Unit tests of kayak-bundle export, import and damage a small bundle.
+    bundle::exported_bundle_is_verified_and_imported,
     // `make unit` interrupts the same steps in `tests/simulator`, and `tests/local_driver` those of the driver.
     interrupted_runs::down_removes_everything_after_killed_runs,
     // `six_nodes::faults::clients_continue_when_a_controller_loses_its_disk`, with IPv4.
@@ -169,6 +167,8 @@ const ALONE_SOAK: Scenarios<fn()> = scenarios![
 ];
 
 const ONE_NODE_SOAK: Scenarios<stage::OnCluster> = scenarios![
+    // `kayak-core/tests/planning/one_node.rs`, and `recovery::recover_restores_…` for the command.
+    repairs::deleted_node_is_registered_again,
     // `kayak-core/tests/checkpoints/user_pods.rs`, and unit tests in `kayak-agent/src/checkpoint/user_pods`.
     checkpoints::marked_pods_run_without_an_api_and_cluster_recovers,
     // `control_plane::clients_lose_no_request_while_etcd_gets_a_new_flag` restarts the member in the same way.
@@ -188,6 +188,8 @@ const ONE_NODE_SOAK: Scenarios<stage::OnCluster> = scenarios![
 ];
 
 const OWN_CLUSTER_SOAK: Scenarios<fn()> = scenarios![
+    // `tests/simulator` changes every setting, and `control_plane::` and `node::` some on a real node.
+    settings::settings_take_effect,
     // `edits::` changes objects and files of the shared cluster.
     edited_assets::start_applies_edited_assets_and_explains_a_failing_check,
     // `host_network` has IPv6 as its primary family.
@@ -216,6 +218,8 @@ const OWN_CLUSTER_SOAK: Scenarios<fn()> = scenarios![
 ];
 
 const SIX_NODES_SOAK: Scenarios<stage::OnCluster> = scenarios![
+    // `tests/simulator/recovery.rs`, `etcd::real` of kayak-agent, and `backup::cluster_returns_to_its_backup`.
+    six_nodes::power_loss::recover_rebuilds_etcd_after_two_controllers_are_lost,
     // `node::killed_units_restart_without_their_containers` on one node.
     six_nodes::pods::pods_stay_connected_when_flannel_and_kubelet_restart,
     // `six_nodes::power_loss::all_nodes_…` restarts the same nodes, all at once.
@@ -228,7 +232,7 @@ const SIX_NODES_SOAK: Scenarios<stage::OnCluster> = scenarios![
     six_nodes::power_loss::workers_that_boot_minutes_before_controllers_join,
     // `power_loss::bad_rollout_…` on one node.
     six_nodes::power_loss::bad_rollout_and_power_loss_leave_an_api_on_three_controllers,
-    // `recover_rebuilds_…` adds controllers, and `joining::machine_joins_…` removes one.
+    // `joining::machine_joins_…` adds a controller and removes it.
     six_nodes::nodes::controllers_are_removed_alive_and_dead_and_added_again,
 ];
 
