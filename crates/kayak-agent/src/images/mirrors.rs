@@ -85,16 +85,16 @@ fn registries(directory: &Path) -> io::Result<Vec<OsString>> {
 
 /// Copies the settings of all registries, with mirrors. containerd reads them at every pull.
 fn write(from: &Path, to: &Path, mirrors: &[Mirror]) -> io::Result<()> {
-    let served = mirrors.iter().flat_map(|mirror| mirror.registries.iter().flatten()).map(OsString::from);
-    let mut names: BTreeSet<_> = served.chain([ALL_REGISTRIES.into()]).collect();
+    let known = mirrors.iter().flat_map(|mirror| mirror.registries.iter().flatten()).map(OsString::from);
+    let mut names: BTreeSet<_> = known.chain([ALL_REGISTRIES.into()]).collect();
     names.extend(registries(from)?);
     for former in registries(to)?.iter().filter(|name| !names.contains(*name)) {
         fs::remove_dir_all(to.join(former))?;
     }
     for name in names {
-        let serves =
+        let is_mirror =
             |mirror: &&Mirror| mirror.registries.as_ref().is_none_or(|all| all.iter().any(|it| name == **it));
-        let servers: Vec<_> = mirrors.iter().filter(serves).map(|mirror| mirror.address).collect();
+        let servers: Vec<_> = mirrors.iter().filter(is_mirror).map(|mirror| mirror.address).collect();
         let own = files::read_if_exists(&from.join(&name).join(HOSTS))?.unwrap_or_default();
         let hosts = with_mirrors(&String::from_utf8_lossy(&own), &servers);
         files::write(&to.join(&name).join(HOSTS), hosts.as_bytes())?;

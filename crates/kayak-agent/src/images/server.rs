@@ -39,21 +39,22 @@ type Body = StreamBody<BoxStream<'static, io::Result<Frame<Bytes>>>>;
 
 pub(crate) async fn run(address: SocketAddr, kubeconfig: String, status_store: StatusStore) {
     let server = Server { subject: "image server", address, verifies_clients: true };
-    let served = Served::default();
-    let shared = served.clone();
+    let registries = Served::default();
+    let shared = registries.clone();
     let serving = server.run(&status_store, move |stream| serve(stream, kubeconfig, shared));
-    tokio::join!(serving, served.run(&status_store));
+    tokio::join!(serving, registries.run(&status_store));
 }
 
-async fn serve(stream: Stream, kubeconfig: String, served: Served) -> Result<(), Failure> {
+async fn serve(stream: Stream, kubeconfig: String, registries: Served) -> Result<(), Failure> {
     const STRANGER: &str = "the client is no node of the cluster";
     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
     let node = certificate.and_then(|certificate| node_of(certificate)).ok_or(STRANGER)?;
     if !is_in_cluster(&kubeconfig, &node).await? {
         return Err(STRANGER.into());
     }
-    let served = &served;
-    let service = service_fn(|request| async move { Ok::<_, Infallible>(answer(&request, served).await) });
+    let registries = &registries;
+    let service =
+        service_fn(|request| async move { Ok::<_, Infallible>(answer(&request, registries).await) });
     Ok(http1::Builder::new().timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), service).await?)
 }
 
@@ -81,7 +82,7 @@ async fn is_in_cluster(kubeconfig: &str, node: &str) -> Result<bool, Failure> {
     Ok(false)
 }
 
-async fn answer(request: &Request<Incoming>, served: &Served) -> Response<Body> {
+async fn answer(request: &Request<Incoming>, registries: &Served) -> Response<Body> {
     if ![Method::GET, Method::HEAD].contains(request.method()) {
         return empty(StatusCode::METHOD_NOT_ALLOWED);
     }
@@ -91,7 +92,7 @@ async fn answer(request: &Request<Incoming>, served: &Served) -> Response<Body> 
     }
     let query = uri.query().unwrap_or_default();
     if uri.path() == served::URL_PATH {
-        let list = served.answer(query).await;
+        let list = registries.answer(query).await;
         return list
             .map_or_else(|| empty(StatusCode::SERVICE_UNAVAILABLE), |list| body(io::Cursor::new(list)));
     }
