@@ -56,6 +56,11 @@ fn member(cluster: &Cluster, node: &str) -> Value {
     serde_json::from_str::<Value>(&status).unwrap()[0]["Status"].clone()
 }
 
+/// Grows with each election of etcd's leader.
+pub fn raft_term(cluster: &Cluster) -> u64 {
+    member(cluster, FIRST)["raftTerm"].as_u64().unwrap()
+}
+
 /// The controller whose member leads etcd, and the member's id.
 fn leader(cluster: &Cluster) -> (&'static str, u64) {
     eventually("etcd's leader", || {

@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::client::{Client, Poller};
 use crate::cluster::{Cluster, eventually};
 use crate::measure::{assert_within, record};
-use crate::six_nodes::api_addresses;
+use crate::six_nodes::{api_addresses, raft_term};
 
 /// How long a request may take before the writer tries the next controller.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -113,9 +113,11 @@ pub fn create(
     }
 }
 
-/// Runs `change` while one client reads and another writes. Records what they saw; no request may fail.
+/// Runs `change` while one client reads and another writes. Records what they saw. No request may fail, except one write
+/// for each change between etcd's leaders, which drop writes meanwhile (docs/upgrading.md).
 pub fn without_failed_requests(cluster: &Cluster, namespace: &str, change: impl FnOnce()) {
     let address = cluster.api();
+    let term = (api_addresses(cluster).len() > 1).then(|| raft_term(cluster));
     let writer = Writer::at(cluster, namespace, vec![address.clone()], Duration::from_secs(20));
     let (reader, start) = (Poller::start(cluster, None, &address), Instant::now());
     change();
@@ -131,7 +133,14 @@ pub fn without_failed_requests(cluster: &Cluster, namespace: &str, change: impl 
     });
     record(&result.to_string());
     read.assert_no_failures(namespace);
-    assert!(written.failures.is_empty(), "{namespace}: {:?}", written.failures);
+    let leaders = term.map_or(0, |before| raft_term(cluster) - before);
+    let dropped = written.failures.iter().filter(|failure| failure.contains("etcdserver: request timed out"));
+    let tolerated = dropped.take(usize::try_from(leaders).unwrap()).count();
+    assert!(
+        written.failures.len() == tolerated,
+        "{namespace}, {leaders} new leaders: {:?}",
+        written.failures
+    );
 }
 
 /// Writes while `fault` runs, which returns when the fault began. Checks how long no write succeeded.
