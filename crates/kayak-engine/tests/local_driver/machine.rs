@@ -5,6 +5,7 @@ use kayak_bundle::Bundle;
 use kayak_engine::dirs::Dirs;
 use kayak_engine::driver::local::{Local, Paths};
 use kayak_engine::driver::{ClusterNetwork, ClusterSpec, Driver as _, NodeId, NodeNetwork, NodeSpec};
+use tokio::sync::{Mutex, MutexGuard};
 
 /// Process 1 of the nodes; it ends at SIGTERM.
 const INIT: &str = "trap 'exit 0' TERM; echo up; sleep infinity & wait";
@@ -18,10 +19,14 @@ pub(crate) struct Machine {
     /// The third byte of the nodes' range.
     subnet: u8,
     image: String,
+    /// Each driver changes and restores the kernel's settings, and knows nothing of the others.
+    _turn: MutexGuard<'static, ()>,
 }
 
 impl Machine {
     pub(crate) async fn new(cluster: &str, subnet: u8) -> Self {
+        static TURN: Mutex<()> = Mutex::const_new(());
+        let turn = TURN.lock().await;
         let cache = Dirs::from_env().cache;
         let bundle = Bundle::open(&cache.join("bundle")).expect("needs a built bundle");
         let mut images = bundle.images().iter().map(|image| image.reference().to_owned());
@@ -33,7 +38,7 @@ impl Machine {
         let driver = Local::new(paths.clone(), "/bin/true".into());
         // Remains of a failed test.
         driver.teardown(cluster).await.unwrap();
-        Self { _scratch: scratch, paths, driver, cluster: cluster.into(), subnet, image }
+        Self { _scratch: scratch, paths, driver, cluster: cluster.into(), subnet, image, _turn: turn }
     }
 
     pub(crate) fn id(&self, name: &str) -> NodeId {

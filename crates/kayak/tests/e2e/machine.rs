@@ -20,9 +20,10 @@ const OPENRC_INIT: &str = "sbin/openrc-init";
 /// an overlay cannot be mounted on another one.
 const DISK: &str = "/srv/kayak";
 
-/// Kernel settings that every kubelet changes. The container shares them with this machine, and a real machine has its own
+/// Kernel settings that kayak and every kubelet change. The container shares them with this machine, and a real machine has its own
 /// again after a reboot.
-const KERNEL: [&str; 3] = ["vm/overcommit_memory", "kernel/panic", "kernel/panic_on_oops"];
+const KERNEL: [&str; 4] =
+    ["vm/overcommit_memory", "kernel/panic", "kernel/panic_on_oops", "fs/inotify/max_user_instances"];
 
 /// All but those that restricted hosts lack and containers do not need.
 const CAPABILITIES: &str = "CHOWN DAC_OVERRIDE DAC_READ_SEARCH FOWNER FSETID KILL SETGID SETUID SETPCAP LINUX_IMMUTABLE \
@@ -42,17 +43,17 @@ pub struct Machine {
 }
 
 /// The former values of [`KERNEL`]. Dropping restores them.
-pub struct KernelSettings([String; 3]);
+pub struct KernelSettings([String; 4]);
 
 impl KernelSettings {
     fn read() -> Self {
         Self(KERNEL.map(|name| fs::read_to_string(Path::new("/proc/sys").join(name)).unwrap()))
     }
 
-    /// Sets the values that a kubelet would.
-    pub fn of_kubelets() -> Self {
+    /// Sets the values that a node would.
+    pub fn of_nodes() -> Self {
         let former = Self::read();
-        write_settings(&["1", "10", "1"].map(str::to_owned));
+        write_settings(&["1", "10", "1", "8192"].map(str::to_owned));
         former
     }
 }
@@ -63,7 +64,7 @@ impl Drop for KernelSettings {
     }
 }
 
-fn write_settings(values: &[String; 3]) {
+fn write_settings(values: &[String; 4]) {
     for (name, value) in KERNEL.iter().zip(values) {
         fs::write(Path::new("/proc/sys").join(name), value).unwrap();
     }

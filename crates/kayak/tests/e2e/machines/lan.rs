@@ -30,7 +30,7 @@ impl Lan {
         let lan = Self {
             netns: Netns::new(),
             home: empty_directory("laptop"),
-            _settings: KernelSettings::of_kubelets(),
+            _settings: KernelSettings::of_nodes(),
         };
         lan.netns.ip("link add name lan up type bridge");
         lan.netns.ip(&format!("address add {}/24 dev lan", address(1)));
