@@ -124,7 +124,9 @@ async fn nodes_without_egress_only_reach_each_other() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root and a built bundle"]
 async fn remains_of_a_killed_run_are_found_and_removed() {
+    const LIMIT: &str = "/proc/sys/fs/inotify/max_user_instances";
     let machine = Machine::new("t-drv-cut", 80).await;
+    let limit = std::fs::read(LIMIT).unwrap();
     machine.driver.prepare(&machine.cluster(false)).await.unwrap();
     machine.up("killed", 11).await;
     machine.up("lost", 12).await;
@@ -146,6 +148,10 @@ async fn remains_of_a_killed_run_are_found_and_removed() {
     // Only control groups and the bridge are left of the cluster.
     std::fs::remove_dir_all(&machine.paths.state).unwrap();
     std::fs::remove_dir_all(&machine.paths.run).unwrap();
+    // The driver's record of it was deleted, too.
+    if std::fs::read(LIMIT).unwrap() != limit {
+        std::fs::write(LIMIT, limit).unwrap();
+    }
     assert!(machine.driver.clusters().unwrap().contains(&"t-drv-cut".to_owned()));
     machine.end().await;
 }
