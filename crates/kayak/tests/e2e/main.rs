@@ -138,7 +138,6 @@ const SIX_NODES: Scenarios<stage::OnCluster> = scenarios![
     six_nodes::api_rollout::clients_lose_no_request_while_api_servers_roll_out,
     six_nodes::nodes::worker_is_added_drained_and_removed_when_dead,
     six_nodes::faults::partitioned_leader_accepts_no_writes,
-    six_nodes::faults::clients_continue_when_a_controller_loses_its_disk,
     six_nodes::power_loss::all_nodes_recover_from_power_loss,
 ];
 
@@ -152,7 +151,7 @@ const ALONE_SOAK: Scenarios<fn()> = scenarios![
     bundle::exported_bundle_is_verified_and_imported,
     // `make unit` interrupts the same steps in `tests/simulator`, and `tests/local_driver` those of the driver.
     interrupted_runs::down_removes_everything_after_killed_runs,
-    // `six_nodes::faults::clients_continue_when_a_controller_loses_its_disk`, with IPv4.
+    // `six_nodes::faults::partitioned_leader_…`, with IPv4.
     virtual_address::ipv6_virtual_address_moves_when_its_agent_or_node_ends,
     // `kayak-agent/src/load_balancer/health.rs` says when an instance may hang.
     pivot::busy_machine_restarts_no_component,
@@ -218,6 +217,8 @@ const OWN_CLUSTER_SOAK: Scenarios<fn()> = scenarios![
 ];
 
 const SIX_NODES_SOAK: Scenarios<stage::OnCluster> = scenarios![
+    // `six_nodes::faults::partitioned_leader_…` for the clients, and `etcd::real` of kayak-agent for the member.
+    six_nodes::faults::clients_continue_when_a_controller_loses_its_disk,
     // `tests/simulator/recovery.rs`, `etcd::real` of kayak-agent, and `backup::cluster_returns_to_its_backup`.
     six_nodes::power_loss::recover_rebuilds_etcd_after_two_controllers_are_lost,
     // `node::killed_units_restart_without_their_containers` on one node.
