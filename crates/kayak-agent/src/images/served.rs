@@ -1,4 +1,4 @@
-//! Tells nodes of which registries a controller has images.
+//! Reports to nodes which registries the images of a controller belong to.
 //!
 //! containerd prefers a mirror's "not found" to a registry's own error, such as an unknown CA or a missing password
 //! (`firstErrPriority` in its `core/remotes/docker/resolver.go`). So a controller is only a mirror of these registries.

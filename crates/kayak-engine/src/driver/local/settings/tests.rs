@@ -143,7 +143,7 @@ fn clusters_start_and_end_at_the_same_time() {
 }
 
 #[test]
-fn changes_of_nodes_are_reverted() {
+fn changes_of_kubelets_are_reverted() {
     let scratch = tempfile::tempdir().unwrap();
     let machine = machine(&scratch, Settings::kubelet);
     let path = |name: &str| machine.root.join(name);
