@@ -47,7 +47,7 @@ check: deps-check ## Formatting, lints, licences
 unit: deps target/docker-registry ## Tests without clusters: all but e2e
 	$(CARGO_TEST) --lib --bins --test '[!e]*'
 
-e2e: deps ## Tests with real etcd, nodes and clusters, as root
+e2e: deps target/ufw ## Tests with real etcd, nodes and clusters, as root
 	$(CARGO_TEST) --no-run
 	$(KAYAK) bundle build
 	$(CARGO_TEST) --lib -- --ignored --test-threads=3 etcd::real
@@ -98,6 +98,9 @@ release: deps-release build ## The files of a release, in dist/
 
 target/docker-registry: | deps
 	scripts/unpack-program docker-registry docker-registry $@
+
+target/ufw: | deps
+	mkdir -p target && scripts/unpack-program ufw / $@
 
 deps: ## Install missing Debian packages
 	scripts/install-deps

@@ -1,9 +1,10 @@
-//! Asks the cluster's DNS for the API's name, as pods on this node do.
+//! Asks name servers as the node and its pods do.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use futures::future::select_ok;
 use kayak_core::dns::{self, PodDns};
 use kayak_core::paths::KUBELET_CONFIG;
 use tokio::net::UdpSocket;
@@ -23,22 +24,47 @@ pub(crate) enum DnsError {
     Resolve { server: IpAddr, name: String, reason: String },
 }
 
-pub(crate) async fn resolve_api() -> Result<(), DnsError> {
+/// Checks a response, given the id of its query.
+type Check = fn(&[u8], u16) -> Result<(), String>;
+
+/// Returns the address and the domain of the cluster's DNS.
+fn cluster_dns() -> Result<(IpAddr, String), DnsError> {
     let config = fs_err::read_to_string(KUBELET_CONFIG)?;
     let PodDns { servers, domain } = PodDns::parse(&config).map_err(DnsError::Settings)?;
-    let server = *servers.first().ok_or_else(|| DnsError::Settings("`clusterDNS` is empty".into()))?;
+    Ok((*servers.first().ok_or_else(|| DnsError::Settings("`clusterDNS` is empty".into()))?, domain))
+}
+
+pub(crate) async fn resolve_api() -> Result<(), DnsError> {
+    let (server, domain) = cluster_dns()?;
     let name = format!("kubernetes.default.svc.{domain}");
-    let answer = resolve(SocketAddr::new(server, 53), &name).await;
+    let answer = resolve(SocketAddr::new(server, 53), &name, dns::check_response).await;
     answer.map_err(|reason| DnsError::Resolve { server, name, reason })
 }
 
+/// Succeeds if one of the servers answers, or if there is none.
+pub(crate) async fn probe_nameservers(servers: &[IpAddr]) -> Result<(), String> {
+    if servers.is_empty() {
+        return Ok(());
+    }
+    select_ok(servers.iter().map(|&server| Box::pin(probe(server)))).await.map(drop)
+}
+
+/// Asks the cluster's DNS for a name that it forwards.
+pub(crate) async fn probe_forwarding() -> Result<(), String> {
+    probe(cluster_dns().map_err(|error| error.to_string())?.0).await
+}
+
+async fn probe(server: IpAddr) -> Result<(), String> {
+    resolve(SocketAddr::new(server, 53), dns::PROBE_NAME, dns::check_processed).await
+}
+
 /// Returns the last attempt's error.
-async fn resolve(server: SocketAddr, name: &str) -> Result<(), String> {
+async fn resolve(server: SocketAddr, name: &str, check: Check) -> Result<(), String> {
     let mut interval = interval(INTERVAL);
     let mut answer = Ok(());
     for id in 1..=ATTEMPTS {
         interval.tick().await;
-        let attempt = timeout(INTERVAL, ask(server, name, id)).await;
+        let attempt = timeout(INTERVAL, ask(server, name, id, check)).await;
         answer = attempt.unwrap_or_else(|_| Err("there is no answer".into()));
         if answer.is_ok() {
             break;
@@ -48,7 +74,7 @@ async fn resolve(server: SocketAddr, name: &str) -> Result<(), String> {
 }
 
 /// Uses a new socket, since connection tracking remembers where an earlier query went.
-async fn ask(server: SocketAddr, name: &str, id: u16) -> Result<(), String> {
+async fn ask(server: SocketAddr, name: &str, id: u16, check: Check) -> Result<(), String> {
     let mut response = [0; 512];
     let exchange = async {
         let any: IpAddr =
@@ -59,7 +85,7 @@ async fn ask(server: SocketAddr, name: &str, id: u16) -> Result<(), String> {
         socket.recv(&mut response).await
     };
     let length = exchange.await.map_err(|error: io::Error| error.to_string())?;
-    dns::check_response(&response[..length], id)
+    check(&response[..length], id)
 }
 
 #[cfg(test)]
@@ -81,11 +107,12 @@ mod tests {
                 }
             }
         };
-        let (answer, ()) = tokio::join!(resolve(address, "a.b"), serve(&[None, Some(0)]));
+        let (answer, ()) =
+            tokio::join!(resolve(address, "a.b", dns::check_response), serve(&[None, Some(0)]));
         assert_eq!(answer, Ok(()));
-        let (answer, ()) = tokio::join!(resolve(address, "a.b"), serve(&[Some(3); 3]));
+        let (answer, ()) = tokio::join!(resolve(address, "a.b", dns::check_response), serve(&[Some(3); 3]));
         assert_eq!(answer, Err("NXDOMAIN".into()));
         drop(server);
-        assert!(resolve(address, "a.b").await.unwrap_err().contains("refused"));
+        assert!(resolve(address, "a.b", dns::check_response).await.unwrap_err().contains("refused"));
     }
 }

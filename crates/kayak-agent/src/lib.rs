@@ -36,6 +36,7 @@ mod pod_network;
 pub mod pods;
 mod prepare;
 pub mod probe;
+mod probes;
 pub mod programs;
 mod raw;
 mod registration;

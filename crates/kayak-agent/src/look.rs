@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::runtime::{self, RuntimeError};
 use crate::status::{self, Follower, StatusError};
-use crate::{dns, etcd, pods, volumes};
+use crate::{dns, etcd, pods, probes, volumes};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the runtime is asked again. The agent reports changes by itself.
@@ -52,13 +52,14 @@ pub async fn follow(mut writer: impl AsyncWrite + Unpin) -> Result<(), StatusErr
 }
 
 async fn without_kubelet() -> Look {
-    let (agent, pods, containerd, remote_members, dns, storage) = tokio::join!(
+    let (agent, pods, containerd, remote_members, dns, storage, network) = tokio::join!(
         fact("the agent", status::read()),
         fact("the runtime", Box::pin(pods::list(0))),
         fact("containerd", containerd()),
         fact("etcd on other machines", Box::pin(etcd::remote(NODE_CONFIG.as_ref()))),
         fact("the cluster's DNS", dns::resolve_api()),
         fact("the disk of volumes", async { tokio::task::spawn_blocking(volumes::storage).await? }),
+        Box::pin(probes::run()),
     );
     let kubelet = Fact::Unknown("the kubelet was not asked".into());
     Look {
@@ -68,6 +69,7 @@ async fn without_kubelet() -> Look {
         kubelet,
         remote_members: Some(remote_members),
         dns: Some(dns),
+        network: Some(network),
         storage: Some(storage),
     }
 }

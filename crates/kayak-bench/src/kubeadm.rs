@@ -52,7 +52,7 @@ struct Node {
 impl Kubeadm {
     fn driver(env: &Environment) -> Local {
         let paths = Paths { state: env.state.clone(), run: "/run/kayak".into(), cache: env.cache.clone() };
-        Local::new(paths, env.kayak.clone())
+        Local::new(paths, env.kayak.clone()).without_network_daemon()
     }
 
     fn image(&self, name: &str) -> Result<&str, BenchError> {
@@ -80,6 +80,8 @@ impl Kubeadm {
         let spec = ClusterSpec {
             publish: Vec::new(),
             tunnel: None,
+            exposure: kayak_core::firewall::Exposure::default(),
+            dns_relay: None,
             name: self.name.into(),
             image: self.image("node")?.to_owned(),
             network,

@@ -7,6 +7,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use crate::config::{Config, NetworkMode, NodeSettings, Taint, host};
+use crate::dns;
 use crate::ports::{API_PORT, AT_ADDRESS, LOCAL_API_PORT, NODE_PORTS};
 
 mod images;
@@ -86,12 +87,17 @@ impl HostNetwork {
 
 /// Returns the servers that nodes and CoreDNS ask for names outside the cluster.
 pub(crate) fn nameservers(config: &Config, machine: &MachineFacts) -> Vec<IpAddr> {
-    let mut nameservers = config.network.nameservers.as_ref().unwrap_or(&machine.nameservers).clone();
+    let servers = config.network.nameservers.as_ref().unwrap_or(&machine.nameservers);
+    let Some(first) = servers.first().filter(|_| config.network.egress) else { return Vec::new() };
     // In a pod a loopback address leads to the pod itself, and CoreDNS exits because of the forwarding loop.
     // Addresses of a family that nodes do not have only cause timeouts.
     let is_usable = |ip: &IpAddr| !ip.is_loopback() && config.network.has_family_of(*ip);
-    nameservers.retain(|ip| config.network.egress && is_usable(ip));
-    nameservers
+    let usable: Vec<_> = servers.iter().copied().filter(is_usable).collect();
+    // The servers after a local one are its fallbacks, and do not know its names.
+    if first.is_loopback() || usable.is_empty() {
+        return vec![dns::relay_address(config.network.pods.first.addr().is_ipv4())];
+    }
+    usable
 }
 
 impl Cluster {

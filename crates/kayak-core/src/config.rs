@@ -57,7 +57,7 @@ pub use finding::{ConfigError, Finding, Place};
 pub use label::{ControllerLabel, is_dns_label, label};
 pub use load_balancer::LoadBalancerSettings;
 pub use machines::{DriverName, MachineSettings, published_port};
-pub use network::{Network, NetworkBackend, NetworkMode, NetworkProvider};
+pub use network::{FirewallMode, Network, NetworkBackend, NetworkMode, NetworkProvider};
 pub use nodes::{MountSettings, NodeSettings, Taint, TaintEffect};
 pub(crate) use numbering::host;
 pub use numbering::{MAX_CONTROLLERS, Role};

@@ -1,6 +1,6 @@
 //! The few DNS messages that kayak needs (RFC 1035, section 4), and the DNS settings of pods.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use serde::Deserialize;
 
@@ -19,6 +19,39 @@ impl PodDns {
         serde_saphyr::from_str(kubelet_config).map_err(|error| error.to_string())
     }
 }
+
+/// The name that checks ask for. Name servers answer it themselves, so that no third party is contacted (RFC 6761, 6.3).
+pub const PROBE_NAME: &str = "localhost";
+
+/// Returns the address that stands for the name servers of the machine on which a node runs. No interface has it: each
+/// machine translates it to its own relay.
+pub fn relay_address(is_ipv4: bool) -> IpAddr {
+    if is_ipv4 {
+        Ipv4Addr::new(169, 254, 53, 53).into()
+    } else {
+        Ipv6Addr::new(0xfd6b, 0x6179, 0x616b, 0, 0, 0, 0, 0x53).into()
+    }
+}
+
+pub fn is_relay(address: IpAddr) -> bool {
+    address == relay_address(address.is_ipv4())
+}
+
+/// Returns the name servers of a `resolv.conf`, in its order.
+pub fn nameservers(resolv_conf: &str) -> Vec<IpAddr> {
+    let server = |line: &str| line.strip_prefix("nameserver")?.split_whitespace().next()?.parse().ok();
+    resolv_conf.lines().filter_map(server).collect()
+}
+
+/// Checks that a server has processed the query, whether the name exists or not.
+pub fn check_processed(message: &[u8], id: u16) -> Result<(), String> {
+    check_response(message, id).or_else(|reason| {
+        let is_answer = [NO_ADDRESS, "NXDOMAIN", "REFUSED"].contains(&reason.as_str());
+        if is_answer { Ok(()) } else { Err(reason) }
+    })
+}
+
+const NO_ADDRESS: &str = "the name has no address";
 
 /// Asks for an address of the server's family: a Service of a cluster with one family has no other.
 pub fn query(name: &str, server: IpAddr, id: u16) -> Vec<u8> {
@@ -46,7 +79,7 @@ pub fn check_response(message: &[u8], id: u16) -> Result<(), String> {
         return Err("the response belongs to another query".into());
     }
     match code % 16 {
-        0 if matches!(records, [] | [_] | [0, 0, ..]) => Err("the name has no address".into()),
+        0 if matches!(records, [] | [_] | [0, 0, ..]) => Err(NO_ADDRESS.into()),
         0 => Ok(()),
         2 => Err("SERVFAIL".into()),
         3 => Err("NXDOMAIN".into()),
@@ -79,6 +112,20 @@ mod tests {
         assert!(check(0x81, 0x80, 0, 0x0102).is_err(), "no address");
         assert!(check(0x01, 0x00, 1, 0x0102).is_err(), "a query");
         assert!(check_response(&[1, 2], 0x0102).is_err());
+    }
+
+    #[test]
+    fn server_that_does_not_know_a_name_has_processed_the_query() {
+        let check = |code: u8| check_processed(&[0, 1, 0x81, code, 0, 1, 0, 0, 0, 0, 0, 0], 1);
+        assert_eq!([0, 3, 5].map(check), [Ok(()), Ok(()), Ok(())]);
+        assert_eq!(check(2), Err("SERVFAIL".into()));
+    }
+
+    #[test]
+    fn name_servers_are_read_without_comments() {
+        let text =
+            "# one\nnameserver 127.0.0.1\r\nnameserver 192.0.2.1 # two\n#nameserver 192.0.2.2\nsearch x\n";
+        assert_eq!(nameservers(text), [[127, 0, 0, 1], [192, 0, 2, 1]].map(IpAddr::from));
     }
 
     #[test]

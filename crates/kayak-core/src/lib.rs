@@ -21,6 +21,7 @@ pub mod drain;
 pub mod drill;
 pub mod duration;
 pub mod fields;
+pub mod firewall;
 pub mod fix;
 pub mod form;
 pub mod format;

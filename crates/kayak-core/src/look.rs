@@ -23,9 +23,23 @@ pub struct Look {
     /// Whether the cluster's DNS resolves the API's name. `None` from agents of earlier versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dns: Option<Fact<()>>,
+    /// `None` from agents that do not probe the network.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<Probes>,
     /// `None` from agents of earlier versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<Fact<Storage>>,
+}
+
+/// The failures of a node's probes, each with the reason.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Probes {
+    /// Set if none of the name servers answers the node.
+    pub nameservers: Option<String>,
+    /// Set if the cluster's DNS gets no answer from them.
+    pub forwarding: Option<String>,
+    /// By Service, a published port that accepts no connections.
+    pub published: BTreeMap<String, String>,
 }
 
 /// The file system with a node's volumes. Sizes are in bytes.

@@ -11,6 +11,8 @@ pub const LOCAL_API_PORT: u16 = 7443;
 pub const IMAGES_PORT: u16 = 7444;
 /// The agent of each node serves metrics, if a Prometheus is configured.
 pub const METRICS_PORT: u16 = 7445;
+/// The network daemon relays DNS queries to name servers that only the machine reaches.
+pub const DNS_RELAY_PORT: u16 = 7446;
 pub const CONTROLLER_MANAGER_PORT: u16 = 10257;
 pub const SCHEDULER_PORT: u16 = 10259;
 pub const ETCD_CLIENT_PORT: u16 = 2379;

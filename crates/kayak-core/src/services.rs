@@ -182,6 +182,11 @@ impl Service {
         self.assignment == *assignment && (self.has_same_ports || assignment.addresses().is_empty())
     }
 
+    /// Whether one of its EndpointSlices has a ready pod, and every client may connect.
+    pub fn answers_all_clients(&self, slices: &[Value]) -> bool {
+        self.sources.is_none() && slices.iter().filter_map(Endpoints::of).any(|it| !it.nodes.is_empty())
+    }
+
     pub fn summary(&self) -> Summary {
         Summary {
             name: self.id(),

@@ -296,6 +296,12 @@ fn coredns_forwards_only_with_egress() {
     let corefile = |yaml| text(&assets(yaml).files["manifests/11-config.yaml"]);
     assert!(corefile("").contains("forward . 192.0.2.53 {"), "loopback addresses are skipped");
     assert!(!corefile("network:\n  egress: false\n").contains("forward"));
+    for servers in ["[127.0.0.1]", "['::1', 192.0.2.53]", "['2001:db8::53']"] {
+        let corefile = text(
+            &assets(&format!("network: {{ nameservers: {servers} }}")).files["manifests/11-config.yaml"],
+        );
+        assert!(corefile.contains("forward . 169.254.53.53 {"), "only the machine reaches {servers}");
+    }
 }
 
 #[test]

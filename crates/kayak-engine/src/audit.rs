@@ -7,7 +7,6 @@ use kayak_core::paths::BINARY;
 use kayak_core::services::Summary;
 use serde::de::DeserializeOwned;
 
-use crate::cluster::cluster_spec;
 use crate::driver::{Driver, DriverError, NodeId};
 
 #[derive(Debug, thiserror::Error)]
@@ -41,7 +40,7 @@ pub async fn look(cluster: &Cluster, driver: &dyn Driver) -> Result<Audit, Audit
         None => Vec::new(),
     };
     services.retain(|service| !service.assignment.addresses().is_empty());
-    Ok(Audit { findings, services, guarded: driver.is_guarded(&cluster_spec(cluster)).await? })
+    Ok(Audit { findings, services, guarded: driver.network(cluster.name()).await?.is_isolated })
 }
 
 /// Runs `kayak COMMAND --output=json` in a node, and parses the output.

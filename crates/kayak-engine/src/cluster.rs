@@ -12,6 +12,8 @@ use kayak_core::assets::{Assets, AssetsError};
 use kayak_core::chain::chain;
 use kayak_core::cluster::{Cluster, NODE_CA_BUNDLE, Node, Role};
 use kayak_core::config::{NetworkMode, NodeSettings};
+use kayak_core::dns::is_relay;
+use kayak_core::firewall::Exposure;
 use kayak_core::names::ETCD;
 use kayak_core::node::FRONTEND_HOLDS;
 use kayak_core::object::Object;
@@ -250,6 +252,13 @@ pub fn cluster_spec(cluster: &Cluster) -> ClusterSpec {
             address: None,
             peers: Vec::new(),
         }),
+        exposure: Exposure::of(cluster),
+        dns_relay: cluster
+            .nameservers
+            .iter()
+            .copied()
+            .any(is_relay)
+            .then(|| network.nameservers.clone().unwrap_or_default()),
     }
 }
 

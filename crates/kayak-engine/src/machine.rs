@@ -2,10 +2,11 @@
 
 use std::fs;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_core::cluster::MachineFacts;
+use kayak_core::dns::nameservers;
 
 use crate::preflight::interfaces;
 
@@ -37,29 +38,33 @@ fn ca_bundle() -> Option<Utf8PathBuf> {
     CA_BUNDLES.into_iter().find_map(|path| Utf8Path::new(path).canonicalize_utf8().ok())
 }
 
-/// Returns the name servers that pods can reach. If this machine uses a local resolver, returns the resolver's upstreams.
+/// The addresses at which systemd-resolved listens.
+const RESOLVED_STUBS: [Ipv4Addr; 2] = [Ipv4Addr::new(127, 0, 0, 53), Ipv4Addr::new(127, 0, 0, 54)];
+
 fn used_nameservers() -> Vec<IpAddr> {
     let files = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
-    let usable = files.map(|path| nameservers(&fs::read_to_string(path).unwrap_or_default()));
-    usable.into_iter().find(|servers| !servers.is_empty()).unwrap_or_default()
+    let [own, of_resolved] = files.map(|path| nameservers(&fs::read_to_string(path).unwrap_or_default()));
+    without_stub(own, of_resolved)
 }
 
-/// Skips name servers on the loopback interface.
-fn nameservers(resolv_conf: &str) -> Vec<IpAddr> {
-    let server = |line: &str| line.strip_prefix("nameserver")?.split_whitespace().next()?.parse().ok();
-    resolv_conf.lines().filter_map(server).filter(|ip: &IpAddr| !ip.is_loopback()).collect()
+/// Pods ask the servers behind systemd-resolved themselves.
+fn without_stub(own: Vec<IpAddr>, of_resolved: Vec<IpAddr>) -> Vec<IpAddr> {
+    let is_stub = |server: &IpAddr| RESOLVED_STUBS.iter().any(|stub| stub == server);
+    let others: Vec<_> = own.iter().copied().filter(|server| !is_stub(server)).collect();
+    [others, of_resolved].into_iter().find(|servers| !servers.is_empty()).unwrap_or(own)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::net::Ipv4Addr;
-
     use super::*;
 
     #[test]
-    fn local_resolvers_and_comments_are_skipped() {
-        let text = "# one\nnameserver 127.0.0.53\nnameserver 192.0.2.1 # two\nsearch x\n";
-        assert_eq!(nameservers(text), ["192.0.2.1".parse::<IpAddr>().unwrap()]);
+    fn only_the_stub_of_resolved_is_replaced_by_its_servers() {
+        let [stub, local, router] = [[127, 0, 0, 53], [127, 0, 0, 1], [192, 0, 2, 1]].map(IpAddr::from);
+        assert_eq!(without_stub(vec![stub], vec![router]), [router]);
+        assert_eq!(without_stub(vec![stub, router], vec![]), [router]);
+        assert_eq!(without_stub(vec![stub], vec![]), [stub]);
+        assert_eq!(without_stub(vec![local], vec![router]), [local]);
     }
 
     #[test]

@@ -11,6 +11,8 @@ use rustix::io::Errno;
 use rustix::net::netlink::SocketAddrNetlink;
 use rustix::net::{AddressFamily, Protocol, RecvFlags, SendFlags, SocketFlags, SocketType};
 use rustix::net::{recv, sendto, socket_with};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 
 // linux/netlink.h
 const HEADER: usize = 16;
@@ -23,6 +25,9 @@ const CREATE: u16 = 0x400;
 const ERROR: u16 = 2;
 const DONE: u16 = 3;
 const NESTED: u16 = 0x8000;
+// linux/netfilter/nfnetlink.h
+const BATCH_BEGIN: u16 = 16;
+const NFTABLES_BATCH: [u8; 4] = [0, 0, 0, 10];
 
 /// The message type, and the payload after the header.
 pub(crate) type Message = (u16, Vec<u8>);
@@ -57,16 +62,23 @@ impl Netlink {
         self.request(kind, REQUEST | ACKNOWLEDGE, body)
     }
 
+    /// Sends a transaction of nftables without its end, so that the kernel checks it and discards it. Returns the first error.
+    pub(crate) fn rehearse(&self, changes: &[Message]) -> io::Result<()> {
+        let mut batch = message(BATCH_BEGIN, REQUEST, &NFTABLES_BATCH)?;
+        for (kind, body) in changes {
+            batch.extend(message(*kind, REQUEST | ACKNOWLEDGE | CREATE, body)?);
+        }
+        sendto(&self.0, &batch, SendFlags::empty(), &SocketAddrNetlink::new(0, 0))?;
+        changes.iter().try_for_each(|_| self.receive().map(drop))
+    }
+
     fn request(&self, kind: u16, flags: u16, body: &[u8]) -> io::Result<Vec<Message>> {
-        let mut request = Vec::new();
-        let length = u32::try_from(HEADER + body.len()).map_err(io::Error::other)?;
-        request.extend(length.to_ne_bytes());
-        request.extend(kind.to_ne_bytes());
-        request.extend(flags.to_ne_bytes());
-        // Sequence number and sender: requests are sequential, and the kernel fills in the sender.
-        request.extend([0; 8]);
-        request.extend(body);
+        let request = message(kind, flags, body)?;
         sendto(&self.0, &request, SendFlags::empty(), &SocketAddrNetlink::new(0, 0))?;
+        self.receive()
+    }
+
+    fn receive(&self) -> io::Result<Vec<Message>> {
         let mut messages = Vec::new();
         let mut buffer = vec![0; 1 << 16];
         loop {
@@ -74,6 +86,48 @@ impl Netlink {
             if parse(&buffer[..length], &mut messages)? {
                 return Ok(messages);
             }
+        }
+    }
+}
+
+fn message(kind: u16, flags: u16, body: &[u8]) -> io::Result<Vec<u8>> {
+    let length = u32::try_from(HEADER + body.len()).map_err(io::Error::other)?;
+    // Sequence number and sender: requests are sequential, and the kernel fills in the sender.
+    Ok([&length.to_ne_bytes()[..], &kind.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8], body].concat())
+}
+
+/// Notifications of the kernel, without their content.
+pub(crate) struct Events(AsyncFd<OwnedFd>);
+
+impl Events {
+    #[expect(
+        deprecated,
+        reason = "the successor of `AsyncFd::new` is unsafe, for the sake of other types than `OwnedFd`"
+    )]
+    pub(crate) fn subscribe(protocol: Option<Protocol>, groups: u32) -> io::Result<Self> {
+        let Netlink(socket, _) = Netlink::open(protocol)?;
+        rustix::net::bind(&socket, &SocketAddrNetlink::new(0, groups))?;
+        Ok(Self(AsyncFd::new(socket)?))
+    }
+
+    pub(crate) async fn next(&self) -> io::Result<()> {
+        self.0.async_io(Interest::READABLE | Interest::ERROR, |_| self.take_one()).await
+    }
+
+    pub(crate) fn discard(&self) -> io::Result<()> {
+        loop {
+            match self.take_one() {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
+                taken => taken?,
+            }
+        }
+    }
+
+    /// A notification that the kernel had no room for counts as well.
+    fn take_one(&self) -> io::Result<()> {
+        match recv(&self.0, &mut [0; 1][..], RecvFlags::DONTWAIT) {
+            Ok(_) | Err(Errno::NOBUFS) => Ok(()),
+            Err(error) => Err(error.into()),
         }
     }
 }
@@ -142,10 +196,7 @@ mod tests {
     use super::*;
 
     fn message(kind: u16, body: &[u8]) -> Vec<u8> {
-        let mut bytes = u32::try_from(HEADER + body.len()).unwrap().to_ne_bytes().to_vec();
-        bytes.extend(kind.to_ne_bytes());
-        bytes.extend([0; 10]);
-        bytes.extend(body);
+        let mut bytes = super::message(kind, 0, body).unwrap();
         bytes.resize(bytes.len().next_multiple_of(4), 0);
         bytes
     }

@@ -1,8 +1,10 @@
 //! Compares the programs of nodes with the desired ones.
 
 use std::io::{self, Read as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::LazyLock;
 
+use camino::Utf8Path;
 use kayak_core::config::ControllerLabel;
 use kayak_core::format::AGENT;
 use kayak_core::names::{AGENT_DIGEST, UPDATE_FROM};
@@ -17,17 +19,26 @@ use crate::rollout::{Verdict, ready};
 const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
 
 /// The SHA-256 digest of this kayak, which is the desired agent. Without it, agents count as up to date.
-pub(crate) static OWN_DIGEST: LazyLock<Option<String>> = LazyLock::new(|| {
-    let read = || {
-        let (mut program, mut digest, mut buffer) =
-            (fs_err::File::open("/proc/self/exe")?, Sha256::new(), vec![0; 64 << 10]);
-        while let count @ 1.. = program.read(&mut buffer)? {
-            digest.update(&buffer[..count]);
-        }
-        io::Result::Ok(hex(&digest.finalize()))
-    };
-    read().inspect_err(|error| tracing::warn!("{error}")).ok()
-});
+pub(crate) static OWN_DIGEST: LazyLock<Option<String>> =
+    LazyLock::new(|| hash(OWN_PROGRAM.into()).inspect_err(|error| tracing::warn!("{error}")).ok());
+
+const OWN_PROGRAM: &str = "/proc/self/exe";
+
+/// Returns the SHA-256 digest of a program. This kayak is read only once.
+pub(crate) fn digest_of(program: &Utf8Path) -> io::Result<String> {
+    let file = |path: &Utf8Path| fs_err::metadata(path).map(|it| (it.dev(), it.ino()));
+    let own = if file(program)? == file(OWN_PROGRAM.into())? { OWN_DIGEST.clone() } else { None };
+    own.map_or_else(|| hash(program), Ok)
+}
+
+fn hash(program: &Utf8Path) -> io::Result<String> {
+    let (mut program, mut digest, mut buffer) =
+        (fs_err::File::open(program)?, Sha256::new(), vec![0; 64 << 10]);
+    while let count @ 1.. = program.read(&mut buffer)? {
+        digest.update(&buffer[..count]);
+    }
+    Ok(hex(&digest.finalize()))
+}
 
 /// Returns what a Node object shows to be outdated. Only the agents of joined machines report their digest there.
 fn update(node: &Value, kubernetes: &str) -> Option<Update> {

@@ -126,7 +126,7 @@ impl Sources {
             archive.put(&format!("machine/{name}"), std::fs::read(path).map_err(|e| e.to_string()))?;
         }
         let parts = MACHINE_COMMANDS.iter().map(|(name, words)| async move {
-            let mut command = Command::new(words[0]);
+            let mut command = crate::driver::local::command::of_machine(words[0]);
             (format!("machine/{name}"), run(command.args(&words[1..])).await)
         });
         put_all(archive, parts).await?;

@@ -77,8 +77,15 @@ impl<'a> Session<'a> {
         let start = Instant::now();
         let name = rendering.assets.cluster.name().to_owned();
         let joined = rendering.assets.cluster.joined.is_some();
-        if self.reconcile(rendering, named, recorded)? && self.cx.output == Output::Text {
+        if !self.reconcile(rendering, named, recorded)? {
+            return Ok(ExitCode::SUCCESS);
+        }
+        if self.cx.output == Output::Text {
             if joined { joined_summary(&name, start) } else { summary(self.cx, &name, start)? }
+        }
+        // The cluster is up in spite of them, and must start at boot before its router does.
+        for problem in block_on(async { Ok(status::network_problems(&self.cx.open(&name).await?).await?) })? {
+            report::note(&format!("warning: {}", problem.what));
         }
         Ok(ExitCode::SUCCESS)
     }

@@ -1,12 +1,13 @@
-//! The network of the machine, for `network.publish`. kayak has no process there, so a controller enters its namespace.
+//! The network of the machine, for `network.publish`. A controller enters its namespace.
 
 use std::io;
+use std::net::IpAddr;
 use std::os::fd::AsFd as _;
 
 use kayak_core::object::list;
 use kayak_core::paths::MACHINE_NETWORK;
 use kayak_core::services::{Host, Service};
-use kayak_core::sockets::{Listener, listeners};
+use kayak_core::sockets::listeners;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::Value;
 use tokio::sync::oneshot;
@@ -16,24 +17,34 @@ use crate::command;
 
 /// Returns the permanent addresses of the interfaces, and which ports of the Services are free there.
 pub(super) async fn look(interfaces: &[String], services: &[Service]) -> Result<Host, Failure> {
+    let listening = || listeners(|path| fs_err::read_to_string(path.replace("/proc/", "/proc/thread-self/")));
+    Ok(Host::new(addresses(interfaces).await?, &enter(listening).await?, services))
+}
+
+pub(crate) async fn addresses(interfaces: &[String]) -> Result<Vec<IpAddr>, Failure> {
     let links: Value = serde_json::from_str(&run(&["ip", "-json", "address", "show"], "").await?)?;
     let named = list(&links).filter(|link| interfaces.iter().any(|name| link["ifname"] == *name));
     let is_permanent =
         |it: &&Value| it["scope"] == "global" && it["temporary"] != true && it["deprecated"] != true;
     let addresses = named.flat_map(|link| list(&link["addr_info"])).filter(is_permanent);
-    let addresses = addresses.filter_map(|it| it["local"].as_str()?.parse().ok()).collect();
-    let (sender, listeners) = oneshot::channel();
-    // Not a thread of the runtime, which would stay in the namespace.
-    std::thread::Builder::new().spawn(|| sender.send(enter_and_list()))?;
-    Ok(Host::new(addresses, &listeners.await??, services))
+    Ok(addresses.filter_map(|it| it["local"].as_str()?.parse().ok()).collect())
 }
 
-fn enter_and_list() -> io::Result<Vec<Listener>> {
-    move_into_link_name_space(
-        fs_err::File::open(MACHINE_NETWORK)?.as_fd(),
-        Some(LinkNameSpaceType::Network),
-    )?;
-    listeners(|path| fs_err::read_to_string(path.replace("/proc/", "/proc/thread-self/")))
+/// Runs `work` in the machine's network. Sockets that it creates stay there.
+pub(crate) async fn enter<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let (sender, result) = oneshot::channel();
+    let entered = || {
+        move_into_link_name_space(
+            fs_err::File::open(MACHINE_NETWORK)?.as_fd(),
+            Some(LinkNameSpaceType::Network),
+        )?;
+        work()
+    };
+    // Not a thread of the runtime, which would stay in the namespace.
+    std::thread::Builder::new().spawn(|| sender.send(entered()))?;
+    result.await.map_err(io::Error::other)?
 }
 
 pub(super) async fn apply(rules: &str) -> io::Result<()> {

@@ -3,7 +3,7 @@
 
 pub(crate) mod controller;
 mod liveness;
-mod machine;
+pub(crate) mod machine;
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::error::Error;
@@ -32,7 +32,7 @@ const RECHECK: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// All failures are handled alike: they are reported, and the work is repeated.
-type Failure = Box<dyn Error + Send + Sync>;
+pub(crate) type Failure = Box<dyn Error + Send + Sync>;
 
 fn watch_services(kubeconfig: &str) -> Mirror<Service> {
     Mirror::start::<core::Service>(kubeconfig, Api::all, "spec.type=LoadBalancer", Service::of)

@@ -55,6 +55,7 @@ pub const EFFECTS: &[(&str, Effect)] = &[
     ("api.extraNames", Effect::Rollout),
     ("api.extraAddresses", Effect::Rollout),
     ("network.tunnelPort", Effect::Rollout),
+    ("network.firewall", Effect::Rollout),
     ("network.publish", Effect::Restart),
     ("network.loadBalancer.enabled", Effect::Rollout),
     ("network.loadBalancer.addresses", Effect::Rollout),

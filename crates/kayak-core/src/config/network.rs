@@ -50,6 +50,24 @@ pub struct Network {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(example = 8473)]
     pub tunnel_port: Option<NonZeroU16>,
+    /// What kayak adds to the firewall of the machine, such as that of Docker, ufw or firewalld, while the cluster runs.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(example = &"open")]
+    pub firewall: FirewallMode,
+}
+
+/// What kayak adds to the firewall of the machine.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum FirewallMode {
+    /// Rules for the packets of nodes, pods and Services. You open the ports that other machines need; `preflight` and
+    /// `status` print the commands.
+    #[default]
+    Forward,
+    /// The same, and kayak opens those ports too.
+    Open,
+    /// kayak neither changes nor checks the firewall.
+    Ignore,
 }
 
 /// Network of the nodes.
@@ -104,6 +122,7 @@ impl Default for Network {
             load_balancer: LoadBalancerSettings::default(),
             publish: Vec::new(),
             tunnel_port: None,
+            firewall: FirewallMode::default(),
         }
     }
 }

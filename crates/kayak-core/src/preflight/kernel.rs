@@ -3,11 +3,17 @@
 use super::{Cgroups, Findings, Limits, Machine};
 
 /// Features that the kernel must have, each with its build option and the reason.
-pub const FEATURES: [(&str, &str, &str); 14] = [
+pub const FEATURES: [(&str, &str, &str); 20] = [
     ("veth", "CONFIG_VETH", "nodes and pods are connected by veth pairs"),
     ("bridge", "CONFIG_BRIDGE", "nodes are connected by a bridge"),
     ("vxlan", "CONFIG_VXLAN", "the pod network between nodes uses VXLAN"),
     ("nf_tables", "CONFIG_NF_TABLES", "Services and the cluster's firewall use nftables"),
+    ("nft_ct", "CONFIG_NFT_CT", "the rules for Services and isolation depend on the state of connections"),
+    ("nft_fib", "CONFIG_NFT_FIB_IPV4, _IPV6 and _INET", "kube-proxy's and kayak's rules look routes up"),
+    ("nft_masq", "CONFIG_NFT_MASQ", "pods reach the outside by the address of their node"),
+    ("nft_nat", "CONFIG_NFT_NAT", "kube-proxy translates the addresses of Services"),
+    ("nft_numgen", "CONFIG_NFT_NUMGEN", "kube-proxy chooses a pod of a Service at random"),
+    ("nft_reject", "CONFIG_NFT_REJECT and _INET", "connections to Services without pods are rejected"),
     ("tmpfs", "CONFIG_TMPFS", "nodes keep temporary files in a tmpfs, and pods their Secrets"),
     ("proc", "CONFIG_PROC_FS", "each node mounts it"),
     ("sysfs", "CONFIG_SYSFS", "each node mounts it"),

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::InterfaceAddress;
 use crate::config::Ranges;
+use crate::firewall::Closed;
 use crate::plan::Fact;
 use crate::sockets::SocketRow;
 
@@ -122,12 +123,8 @@ pub struct Network {
     pub clusters: Vec<OtherCluster>,
     pub ipv4_forwarding: Fact<bool>,
     pub ipv6_forwarding: Fact<bool>,
-    /// Whether bridged packets pass the packet filter (`br_netfilter`).
-    pub bridge_netfilter: bool,
-    /// Chains of nftables that drop forwarded IPv4 packets by default.
-    pub dropping_chains: Fact<Vec<String>>,
-    /// Whether there are rules of iptables-legacy, which nftables does not list.
-    pub legacy_iptables: bool,
+    /// The ports that other machines need, and that the machine's firewall blocks.
+    pub closed_ports: Fact<Vec<Closed>>,
     /// Sockets at ports that a cluster on the machine's network needs.
     pub listeners: Fact<Vec<SocketRow>>,
     /// Objects with the names that the cluster's network components would use, such as nftables tables, each with the
@@ -140,6 +137,7 @@ pub struct Network {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Interface {
     pub name: String,
+    pub index: u32,
     pub up: bool,
     /// In bytes.
     pub mtu: u32,

@@ -4,8 +4,8 @@ use ipnet::IpNet;
 
 use super::{Findings, Interface, Network, OtherCluster, Route, Severity};
 use crate::cluster::Cluster;
-use crate::config::NetworkMode;
-use crate::plan::Fact;
+use crate::config::{FirewallMode, NetworkMode};
+use crate::firewall;
 
 /// The smallest MTU that IPv6 allows, and that programs assume.
 const MIN_MTU: u32 = 1280;
@@ -47,7 +47,7 @@ pub(super) fn check(cluster: &Cluster, network: &Network, found: &mut Findings) 
             );
         }
     }
-    if config.egress || on_host {
+    if config.egress || on_host || !config.publish.is_empty() {
         check_forwarding(cluster, network, found);
     }
     if config.egress
@@ -56,6 +56,7 @@ pub(super) fn check(cluster: &Cluster, network: &Network, found: &mut Findings) 
         check_mtu(cluster, interfaces, routes.map_or(&[], Vec::as_slice), found);
     }
     check_firewall(cluster, network, found);
+    check_nameservers(cluster, found);
 }
 
 fn overlap(a: IpNet, b: IpNet) -> bool {
@@ -129,7 +130,8 @@ fn check_mtu(cluster: &Cluster, interfaces: &[Interface], routes: &[Route], foun
 
 fn check_forwarding(cluster: &Cluster, network: &Network, found: &mut Findings) {
     let (setting, alternative) = match cluster.config.network.mode {
-        NetworkMode::Bridge => ("egress", "egress: false"),
+        NetworkMode::Bridge if cluster.config.network.egress => ("egress", "egress: false"),
+        NetworkMode::Bridge => ("publish", "publish: []"),
         NetworkMode::Host => ("mode: host", "mode: bridge"),
     };
     let pods = cluster.config.network.pods;
@@ -149,32 +151,43 @@ fn check_forwarding(cluster: &Cluster, network: &Network, found: &mut Findings) 
     }
 }
 
-/// A packet must pass all chains: kayak's own rules cannot accept what another chain drops.
+/// kayak lets the cluster's own packets pass. Ports for other machines are the owner's decision.
 fn check_firewall(cluster: &Cluster, network: &Network, found: &mut Findings) {
-    let bridged = network.bridge_netfilter && (cluster.nodes.len() > 1 || cluster.machines.len() > 1);
-    if !cluster.config.network.egress && !bridged {
+    if cluster.config.network.firewall != FirewallMode::Forward {
         return;
     }
-    let (severity, matters) = if bridged {
-        (Severity::Error, "it also drops packets between nodes, because br_netfilter is enabled")
-    } else {
-        (Severity::Warning, "it also drops packets from pods to the outside")
-    };
-    let range = cluster.config.network.nodes.first;
-    for chain in found.known("the packet filter", &network.dropping_chains).into_iter().flatten() {
-        found.add(
-            severity,
-            "firewall-drops",
-            format!("the firewall drops forwarded packets by default: {chain}"),
-            matters,
-            format!(
-                "accept {range} as source and destination: `iptables -I FORWARD -s {range} -j ACCEPT` and the same \
-                 with `-d`; with Docker, in the chain DOCKER-USER; with ufw, by `ufw route allow`"
-            ),
-        );
+    let Some(closed) = found.known("what the firewall blocks", &network.closed_ports) else { return };
+    if closed.is_empty() {
+        return;
     }
-    if network.legacy_iptables {
-        let fact = Fact::<()>::Unknown("nftables does not list the rules of iptables-legacy".into());
-        found.known("whether the firewall drops forwarded packets", &fact);
+    let has_peers = cluster.joined.is_some() || cluster.machines.len() > 1;
+    let is_certain = closed.iter().any(|it| it.blocked.is_certain);
+    let matters = if has_peers {
+        "the nodes of the cluster's machines cannot reach each other"
+    } else if cluster.config.join {
+        "other machines can neither reach the API nor join"
+    } else {
+        "other machines cannot reach the API"
+    };
+    let severity = if has_peers && is_certain { Severity::Error } else { Severity::Warning };
+    let doubt = if is_certain { "" } else { ", unless a rule that kayak cannot evaluate accepts them" };
+    found.add(
+        severity,
+        "firewall-drops",
+        firewall::describe(closed) + doubt,
+        matters,
+        firewall::remedy(closed),
+    );
+}
+
+fn check_nameservers(cluster: &Cluster, found: &mut Findings) {
+    let network = &cluster.config.network;
+    if network.egress && network.nameservers.is_none() && cluster.nameservers.is_empty() {
+        found.warning(
+            "no-name-server",
+            "/etc/resolv.conf has no name server".into(),
+            "pods cannot resolve names outside the cluster, and nodes cannot pull images by name",
+            "set `network.nameservers`, or run `kayak up` again when the machine has a name server",
+        );
     }
 }

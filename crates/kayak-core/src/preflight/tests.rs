@@ -3,8 +3,9 @@ use std::net::IpAddr;
 use camino::Utf8PathBuf;
 
 use super::*;
-use crate::cluster::{Images, InterfaceAddress, MachineFacts, Node, Role};
+use crate::cluster::{Images, InterfaceAddress, Joined, MachineFacts};
 use crate::config::{Config, Ranges};
+use crate::firewall::{Accept, Backend, Blocked, Closed, Family, Frontend, Hook, Port};
 use crate::sockets::{Owner, Protocol, SocketProcess, SocketRow};
 
 const NOW: i64 = 1_800_000_000;
@@ -73,6 +74,7 @@ fn good() -> Machine {
         network: Network {
             interfaces: Fact::Known(vec![Interface {
                 name: "eth0".into(),
+                index: 2,
                 up: true,
                 mtu: 1500,
                 addresses: vec![InterfaceAddress { net: "192.0.2.2/24".parse().unwrap(), transient: false }],
@@ -81,9 +83,7 @@ fn good() -> Machine {
             clusters: Vec::new(),
             ipv4_forwarding: Fact::Known(true),
             ipv6_forwarding: Fact::Known(true),
-            bridge_netfilter: false,
-            dropping_chains: Fact::Known(Vec::new()),
-            legacy_iptables: false,
+            closed_ports: Fact::Known(Vec::new()),
             listeners: Fact::Known(Vec::new()),
             foreign: Fact::Known([].into()),
             survivor: Fact::Known(None),
@@ -172,10 +172,8 @@ const CASES: &[Case] = &[
     }),
     ("mtu-small", Severity::Warning, |m| known(&mut m.network.interfaces)[0].mtu = 1280),
     ("forwarding-switched-on", Severity::Warning, |m| m.network.ipv4_forwarding = Fact::Known(false)),
-    ("firewall-drops", Severity::Warning, |m| {
-        known(&mut m.network.dropping_chains).push("table ip filter, chain FORWARD".into());
-    }),
-    ("not-seen", Severity::Unknown, |m| m.network.legacy_iptables = true),
+    ("firewall-drops", Severity::Warning, |m| known(&mut m.network.closed_ports).push(closed_by_ufw(true))),
+    ("not-seen", Severity::Unknown, |m| m.network.closed_ports = Fact::Unknown("no iptables-legacy".into())),
     ("clock-wrong", Severity::Error, |m| m.clock.now = 0),
     ("clock-behind", Severity::Error, |m| m.clock.now = NOW - 3600),
     ("clock-not-synchronised", Severity::Warning, |m| m.clock.synchronised = Fact::Known(false)),
@@ -228,7 +226,6 @@ fn default_route_of_a_vpn_does_not_overlap() {
 fn cluster_without_egress_needs_no_forwarding() {
     let mut machine = good();
     machine.network.ipv4_forwarding = Fact::Known(false);
-    known(&mut machine.network.dropping_chains).push("table ip filter, chain FORWARD".into());
     known(&mut machine.network.interfaces)[0].mtu = 1000;
     assert_eq!(reported(&cluster("network: { egress: false }"), &machine), []);
 }
@@ -244,14 +241,49 @@ fn even_number_of_controllers_causes_a_warning() {
     assert_eq!(names(2), [("even-controllers", Severity::Warning)]);
 }
 
+fn closed_by_ufw(is_certain: bool) -> Closed {
+    let accept =
+        Accept { input: Some("tun0".into()), port: Some(Port::tcp(6443)), ..Accept::all(Hook::Input, true) };
+    let blocked = Blocked {
+        backend: Backend::Nftables,
+        family: Family::Ip,
+        table: "filter".into(),
+        chain: "INPUT".into(),
+        has_owner: false,
+        frontend: Frontend::Ufw,
+        position: 0,
+        is_certain,
+    };
+    Closed { accept, blocked }
+}
+
 #[test]
-fn bridge_netfilter_makes_a_dropping_firewall_an_error() {
-    let mut cluster = cluster("network: { egress: false }");
-    cluster.nodes.push(Node { role: Role::Worker, ..cluster.nodes[0].clone() });
-    let mut machine = good();
-    machine.network.bridge_netfilter = true;
-    known(&mut machine.network.dropping_chains).push("table ip filter, chain FORWARD".into());
-    assert_eq!(reported(&cluster, &machine), [("firewall-drops", Severity::Error)]);
+fn closed_port_is_an_error_only_where_other_nodes_certainly_need_it() {
+    let found = |settings: &str, has_joined: bool, is_certain| {
+        let mut cluster = cluster(&format!("network: {{ mode: host, interface: tun0{settings} }}"));
+        let joined =
+            Joined { controllers: vec![], labels: vec![], taints: vec![], may_control: false, moved: vec![] };
+        cluster.joined = has_joined.then_some(joined);
+        let mut machine = good();
+        known(&mut machine.network.closed_ports).push(closed_by_ufw(is_certain));
+        findings(&cluster, &machine).pop()
+    };
+    let finding = found("", true, true).unwrap();
+    assert_eq!((finding.severity, finding.found.as_str()), (Severity::Error, "ufw blocks 6443/tcp"));
+    assert!(
+        finding.remedy.ends_with("  ufw allow in on tun0 from any to any port 6443 proto tcp"),
+        "{finding:?}"
+    );
+    assert_eq!(found("", true, false).unwrap().severity, Severity::Warning);
+    assert_eq!(found("", false, true).unwrap().severity, Severity::Warning);
+    assert_eq!([", firewall: open", ", firewall: ignore"].map(|it| found(it, true, true)), [None, None]);
+}
+
+#[test]
+fn machine_without_a_name_server_gets_a_warning() {
+    let without = |yaml| reported(&Cluster { nameservers: Vec::new(), ..cluster(yaml) }, &good());
+    assert_eq!(without(""), [("no-name-server", Severity::Warning)]);
+    assert_eq!(without("network: { nameservers: [] }"), []);
 }
 
 const ON_TUN0: &str = "network: { mode: host, interface: tun0 }";

@@ -230,8 +230,8 @@ fn lint_refuses_unsafe_changes_of_a_running_cluster() {
 /// Restarts are planned from the nodes' containers, which the simulator has.
 #[test]
 fn every_setting_takes_effect_or_is_refused() {
-    // These concern the driver only, or select another cluster. `machines::commands_treat_…` changes the former.
-    let mut tried = BTreeSet::from(["name", "driver", "network.tunnelPort"]);
+    // These concern the driver only, or select another cluster. `machines::commands_treat_…` and `firewall::` change the former.
+    let mut tried = BTreeSet::from(["name", "driver", "network.tunnelPort", "network.firewall"]);
     for &(setting, before, after) in CHANGES {
         tried.insert(setting);
         let (_, effect) = EFFECTS.iter().find(|(name, _)| *name == setting).unwrap();

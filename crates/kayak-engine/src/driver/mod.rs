@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use camino::{Utf8Path, Utf8PathBuf};
 use ipnet::IpNet;
 use kayak_core::cluster::{Cluster, HostNetwork, MachineFacts};
+use kayak_core::firewall::Exposure;
 use kayak_core::format::UPDATABLE_AGENT;
 use kayak_core::paths::BINARY;
 use kayak_core::plan::{ContainerState, Update};
@@ -87,8 +88,11 @@ pub trait Driver: fmt::Debug + Send + Sync {
     /// [`Self::prepare`].
     async fn teardown(&self, cluster: &str) -> Result<Comparison, DriverError>;
 
-    /// Whether the firewall rules that protect the cluster's network are in force.
+    /// Whether [`Self::prepare`] has nothing to do: the network and its firewall rules are those of this specification.
     async fn is_guarded(&self, cluster: &ClusterSpec) -> Result<bool, DriverError>;
+
+    /// Checks the network of a running cluster, and the machine's firewall. Skips machines that cannot be reached.
+    async fn network(&self, cluster: &str) -> Result<NetworkReport, DriverError>;
 
     /// Lists a cluster's nodes, sorted. Any remains of a node count.
     async fn nodes(&self, cluster: &str) -> Result<Vec<String>, DriverError>;
@@ -222,6 +226,25 @@ pub struct ClusterSpec {
     /// Set if the cluster has `machines`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tunnel: Option<Tunnel>,
+    #[serde(default)]
+    pub exposure: Exposure,
+    /// Set if the machine relays the cluster's DNS queries: to these name servers, or else to its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dns_relay: Option<Vec<IpAddr>>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NetworkReport {
+    /// Whether the firewall rules that protect the cluster's network are in force.
+    pub is_isolated: bool,
+    pub faults: Vec<NetworkFault>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NetworkFault {
+    pub what: String,
+    /// Whether [`Driver::prepare`] repairs it. Otherwise the text says what to do.
+    pub is_repairable: bool,
 }
 
 /// What joins a machine's bridge to those of the cluster's other machines.

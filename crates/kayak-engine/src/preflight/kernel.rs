@@ -12,6 +12,7 @@ use rustix::io::Errno;
 
 use super::{fact, network, setting};
 use crate::driver::local::disk::mounts;
+use crate::driver::local::network::firewall::has_expression;
 use crate::driver::local::oci;
 
 pub(super) fn look() -> Kernel {
@@ -28,6 +29,9 @@ pub(super) fn look() -> Kernel {
 fn feature(name: &str, file_systems: &io::Result<String>) -> Fact<bool> {
     if let Some(namespace) = name.strip_suffix(" namespaces") {
         return Fact::Known(Utf8Path::new("/proc/self/ns").join(namespace).exists());
+    }
+    if let Some(expression) = name.strip_prefix("nft_") {
+        return fact(has_expression(expression));
     }
     match name {
         "veth" | "bridge" | "vxlan" => network::supports_link(name),

@@ -17,12 +17,12 @@ use fs_err as fs;
 use kayak_core::cluster::Cluster;
 use kayak_core::plan::Fact;
 use kayak_core::preflight::{Clock, Machine, Rights};
-use rustix::fs::{Access, access};
 
 pub use self::network::interfaces;
+pub(crate) use self::network::routes;
 use crate::dirs::Dirs;
 use crate::driver::local::disk::mounts;
-use crate::driver::local::{oci, paths};
+use crate::driver::local::{command, oci, paths};
 
 /// The programs of this machine that the driver runs.
 const PROGRAMS: [&str; 5] = ["chroot", "mount", "nsenter", "sh", "unshare"];
@@ -47,7 +47,8 @@ pub fn is_root() -> bool {
 }
 
 /// Skips everything that belongs to this cluster already.
-pub fn look_at_machine(cluster: &Cluster, dirs: &Dirs) -> Machine {
+pub async fn look_at_machine(cluster: &Cluster, dirs: &Dirs) -> Machine {
+    let network = network::look(cluster, dirs).await;
     let name = cluster.name();
     let mounts = fs::read_to_string("/proc/self/mountinfo");
     let state = disk::look(&dirs.state, &mounts);
@@ -61,7 +62,7 @@ pub fn look_at_machine(cluster: &Cluster, dirs: &Dirs) -> Machine {
         cache: disk::look(&dirs.cache, &mounts),
         state,
         paths: named(cluster),
-        network: network::look(cluster, dirs),
+        network,
         clock: clock(&dirs.assets(name).join("tls")),
         kubernetes: other_kubernetes(),
     }
@@ -114,14 +115,7 @@ fn is_initial(map: &str) -> bool {
 }
 
 fn missing_programs() -> Vec<String> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let exists = |program: &&str| {
-        std::env::split_paths(&path).any(|directory| {
-            let file = directory.join(program);
-            file.is_file() && access(&file, Access::EXEC_OK).is_ok()
-        })
-    };
-    PROGRAMS.iter().filter(|program| !exists(program)).map(|&program| program.to_owned()).collect()
+    PROGRAMS.into_iter().filter(|program| command::find(program).is_none()).map(str::to_owned).collect()
 }
 
 fn clock(keys: &Utf8Path) -> Clock {

@@ -6,16 +6,19 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
+use kayak_core::chain::chain;
 use kayak_core::cluster::{Cluster, InterfaceAddress};
+use kayak_core::firewall::Closed;
 use kayak_core::plan::Fact;
 use kayak_core::preflight::{Interface, Network, OtherCluster, Route};
 use rustix::io::Errno;
 use rustix::net::netlink::NETFILTER;
 
 use super::{fact, listeners, setting, survivor};
+use crate::cluster::cluster_spec;
 use crate::dirs::Dirs;
 use crate::driver::local::cgroup::Hierarchies;
-use crate::driver::local::{network as names, paths};
+use crate::driver::local::{LocalError, network as names, paths};
 use crate::netlink::{Message, Netlink, attribute, attributes, nested, number, text};
 
 // linux/rtnetlink.h, linux/if_link.h, linux/if_addr.h: a message is a header of fixed length, then attributes.
@@ -39,13 +42,11 @@ const UNREACHABLE: [u8; 3] = [6, 7, 8];
 
 // linux/netfilter/nfnetlink.h, linux/netfilter/nf_tables.h: attributes are big-endian.
 const GET_GENERATION: u16 = 10 << 8 | 16;
-const GET_CHAIN: u16 = 10 << 8 | 4;
 const FILTER: usize = 4;
-const FORWARD: u32 = 2;
-const DROP: u32 = 0;
 
 /// Skips what belongs to the cluster itself.
-pub(super) fn look(desired: &Cluster, dirs: &Dirs) -> Network {
+pub(super) async fn look(desired: &Cluster, dirs: &Dirs) -> Network {
+    let closed_ports = fact(closed_ports(desired).await.map_err(|error| chain(&error)));
     let cluster = desired.name();
     Network {
         interfaces: fact(interfaces()),
@@ -53,15 +54,20 @@ pub(super) fn look(desired: &Cluster, dirs: &Dirs) -> Network {
         clusters: neighbours(cluster, dirs),
         ipv4_forwarding: fact(setting("net/ipv4/ip_forward").map(|value| value != "0")),
         ipv6_forwarding: fact(setting("net/ipv6/conf/all/forwarding").map(|value| value != "0")),
-        bridge_netfilter: setting("net/bridge/bridge-nf-call-iptables").is_ok_and(|value| value == "1"),
-        dropping_chains: fact(dropping()),
-        // The file exists only if the legacy iptables modules are loaded.
-        legacy_iptables: std::fs::read_to_string("/proc/net/ip_tables_names")
-            .is_ok_and(|tables| tables.lines().any(|table| table == "filter")),
+        closed_ports,
         listeners: fact(listeners::look(cluster)),
         foreign: fact(foreign(cluster)),
         survivor: fact(survivor::look(desired, dirs)),
     }
+}
+
+async fn closed_ports(cluster: &Cluster) -> Result<Vec<Closed>, LocalError> {
+    let mut spec = cluster_spec(cluster);
+    let own = cluster.nodes.first().and_then(|node| cluster.machine_of(&node.name)?.address);
+    if let Some(tunnel) = &mut spec.tunnel {
+        tunnel.peers = spec.exposure.peers.iter().copied().filter(|peer| Some(*peer) != own).collect();
+    }
+    Ok(names::firewall::inspect(&spec).await?.closed)
 }
 
 /// Finds nftables tables and interfaces with the names that the cluster would use, and the commands that remove them.
@@ -107,7 +113,8 @@ fn link((_, body): &Message) -> Option<(u32, Interface)> {
         }
     }
     let up = number(body, 8)? & UP != 0;
-    Some((number(body, 4)?, Interface { name: name?, up, mtu, addresses: Vec::new() }))
+    let index = number(body, 4)?;
+    Some((index, Interface { name: name?, index, up, mtu, addresses: Vec::new() }))
 }
 
 fn address((_, body): &Message) -> Option<(u32, InterfaceAddress)> {
@@ -126,7 +133,7 @@ fn ip(bytes: &[u8]) -> Option<IpAddr> {
 }
 
 /// Lists the routes of all tables except the cluster's own routes.
-fn routes(cluster: &str) -> io::Result<Vec<Route>> {
+pub(crate) fn routes(cluster: &str) -> io::Result<Vec<Route>> {
     let names: BTreeMap<u32, String> = {
         let links = Netlink::open(None)?.list(GET_LINK, &[0; LINK])?;
         links.iter().filter_map(link).map(|(index, link)| (index, link.name)).collect()
@@ -215,33 +222,6 @@ pub(super) fn supports_nftables() -> Fact<bool> {
     }
 }
 
-/// Lists the chains whose policy drops forwarded packets, including those of `iptables-nft`, which Docker and ufw create.
-fn dropping() -> io::Result<Vec<String>> {
-    let chains = Netlink::open(Some(NETFILTER))?.list(GET_CHAIN, &[0; FILTER])?;
-    Ok(chains.iter().filter_map(dropping_chain).collect())
-}
-
-fn dropping_chain((_, body): &Message) -> Option<String> {
-    let family = match body.first()? {
-        1 => "inet",
-        2 => "ip",
-        _ => return None,
-    };
-    let big_endian = |value: &[u8]| number(value, 0).map(u32::from_be);
-    let (mut table, mut name, mut hook, mut policy) = (None, None, None, None);
-    for (kind, value) in attributes(body.get(FILTER..)?) {
-        match kind {
-            1 => table = Some(text(value)),
-            3 => name = Some(text(value)),
-            4 => hook = attributes(value).find(|(kind, _)| *kind == 1).and_then(|(_, hook)| big_endian(hook)),
-            5 => policy = big_endian(value),
-            _ => {}
-        }
-    }
-    let drops = hook == Some(FORWARD) && policy == Some(DROP);
-    drops.then(|| format!("table {family} {}, chain {}", table.unwrap_or_default(), name.unwrap_or_default()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -275,6 +255,10 @@ mod tests {
         if crate::preflight::is_root() {
             assert_eq!(answers, [Fact::Known(true), Fact::Known(false)]);
             assert_eq!(supports_nftables(), Fact::Known(true));
+            let has = |name| names::firewall::has_expression(name).unwrap();
+            assert_eq!(["ct", "fib", "masq", "nat", "numgen", "reject"].map(has), [true; 6]);
+            assert!(!has("no-such-kind"));
+            assert!(!names::tables().unwrap().iter().any(|table| table.contains("preflight")));
         } else {
             assert!(answers.iter().all(|answer| matches!(answer, Fact::Unknown(_))), "{answers:?}");
         }
@@ -305,19 +289,5 @@ mod tests {
         let unreachable = message([2, 16, 0, 0, 254, 2, 0, 7, 0, 0, 0, 0], &[to([10, 244, 0, 0]), metric]);
         let unreachable = route(&unreachable, &links).unwrap();
         assert!(is_of("home", &unreachable) && !is_of("other", &unreachable));
-    }
-
-    #[test]
-    fn chain_drops_by_hook_and_policy() {
-        let chain = |family, hook: u32, policy: u32| {
-            let hook = nested(4, &attribute(1, &hook.to_be_bytes()));
-            let policy = attribute(5, &policy.to_be_bytes());
-            let names = [attribute(1, b"filter\0"), attribute(3, b"FORWARD\0")].concat();
-            dropping_chain(&(0, [vec![family, 0, 0, 0], names, hook, policy].concat()))
-        };
-        assert_eq!(chain(2, FORWARD, DROP).as_deref(), Some("table ip filter, chain FORWARD"));
-        assert_eq!(chain(2, FORWARD, 1), None);
-        assert_eq!(chain(2, 1, DROP), None);
-        assert_eq!(chain(10, FORWARD, DROP), None);
     }
 }

@@ -19,11 +19,12 @@ use serde_json::Value;
 
 use super::certificates::{self, Certificates};
 use super::leases::{self, Renewals};
+use super::network;
 use super::problems::{self, Evidence};
 use super::workloads::{self, Workloads};
 use crate::api;
 use crate::cluster::ClusterHandle;
-use crate::driver::{Driver, NodeId};
+use crate::driver::{Driver, NetworkReport, NodeId};
 
 const STATE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longer than the timeouts inside a node, so that the node can report which of its parts is silent.
@@ -35,6 +36,7 @@ pub(super) struct Answers {
     pub(super) nodes: BTreeMap<String, NodeAnswer>,
     /// Read this through [`Self::api`]: the answer is stale if no node runs.
     pub(super) api: ApiAnswer,
+    pub(super) network: Fact<NetworkReport>,
     pub(super) certificates: Certificates,
     pub(super) seconds: f64,
 }
@@ -119,9 +121,10 @@ pub(super) async fn all(cluster: &ClusterHandle, objects: &[Object]) -> Answers 
             ApiAnswer::unknown("no node runs")
         }
     };
-    let (nodes, api, certificates) =
-        tokio::join!(looks.buffered(PARALLEL_NODES).collect(), api, certificates::look(cluster));
-    Answers { nodes, api, certificates, seconds: 0.0 }
+    let network = network::ask(&cluster.driver, cluster.assets.cluster.name());
+    let (nodes, api, network, certificates) =
+        tokio::join!(looks.buffered(PARALLEL_NODES).collect(), api, network, certificates::look(cluster));
+    Answers { nodes, api, network, certificates, seconds: 0.0 }
 }
 
 pub(super) async fn state(driver: &Arc<dyn Driver>, node: NodeId) -> Fact<ContainerState> {
@@ -257,6 +260,7 @@ pub(super) mod tests {
                 containerd: Fact::Known("2.2.1".into()),
                 remote_members: None,
                 dns: None,
+                network: None,
             }),
         };
         Answers {
@@ -270,6 +274,7 @@ pub(super) mod tests {
                 leases: Renewals::new(),
                 evidence: Evidence::default(),
             },
+            network: Fact::Known(NetworkReport { is_isolated: true, faults: Vec::new() }),
             certificates: Certificates::new(),
             seconds: 0.0,
         }

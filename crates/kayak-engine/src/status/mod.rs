@@ -14,6 +14,7 @@ mod checks;
 mod dns;
 mod etcd;
 mod leases;
+mod network;
 mod nodes;
 mod pods;
 mod problems;
@@ -95,8 +96,10 @@ impl Report {
         let joined = nodes::joined(cluster, answers);
         let certificates = certificates::report(&answers.certificates, now);
         let timestamp = Timestamp::from_second(now.unix_timestamp()).unwrap_or_default();
-        let problems =
-            answers.api().map(|api| find_problems(cluster, answers, api, timestamp)).unwrap_or_default();
+        let mut problems = network::find(cluster, answers);
+        problems.extend(
+            answers.api().into_iter().flat_map(|api| find_problems(cluster, answers, api, timestamp)),
+        );
         let runs =
             |node: &NodeReport| node.state == Some(ContainerState::Running) && node.troubles.is_empty();
         Self {
@@ -145,6 +148,11 @@ pub async fn report(cluster: &ClusterHandle) -> Result<Report, AssetsError> {
     let mut report = Report::of(&cluster.assets.cluster, objects, &answers, OffsetDateTime::now_utc());
     report.problems.extend(diagnose::lost_majority(cluster, &report).await);
     Ok(report)
+}
+
+/// Returns what keeps the network from doing what the configuration promises.
+pub async fn network_problems(cluster: &ClusterHandle) -> Result<Vec<Problem>, AssetsError> {
+    Ok(network::find(&cluster.assets.cluster, &ask::all(cluster, cluster.objects()?).await))
 }
 
 #[cfg(test)]

@@ -13,14 +13,14 @@ use kayak_core::plan::{ContainerState, Fact};
 use time::OffsetDateTime;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::ask::{self, Answers, ApiAnswer, NodeAnswer};
-use super::{Report, certificates};
+use super::{Report, certificates, network};
 use crate::agents::{Line, reported_by};
 use crate::api;
 use crate::cluster::ClusterHandle;
-use crate::driver::{Driver, NodeId};
+use crate::driver::{Driver, NetworkReport, NodeId};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Running nodes report at least every other second.
@@ -32,6 +32,7 @@ const CERTIFICATE_INTERVAL: Duration = Duration::from_mins(1);
 enum Update {
     Node(String, Box<NodeAnswer>),
     Api(Box<ApiAnswer>),
+    Network(Fact<NetworkReport>),
 }
 
 /// Fails only if the cluster's assets cannot be read.
@@ -77,6 +78,8 @@ impl<'a> Watched<'a> {
         for node in &cluster.assets.cluster.nodes {
             tasks.spawn(follow(Arc::clone(&cluster.driver), cluster.node_id(&node.name), sender.clone()));
         }
+        let name = cluster.assets.cluster.name().to_owned();
+        tasks.spawn(poll_network(Arc::clone(&cluster.driver), name, sender.clone()));
         tasks.spawn(poll_api(
             cluster.client().clone(),
             cluster.assets.kubeconfig(),
@@ -118,6 +121,7 @@ impl<'a> Watched<'a> {
         match update {
             Update::Node(name, answer) => drop(self.answers.nodes.insert(name, *answer)),
             Update::Api(answer) => self.answers.api = *answer,
+            Update::Network(answer) => self.answers.network = answer,
         }
     }
 }
@@ -159,6 +163,16 @@ async fn stream(driver: &Arc<dyn Driver>, node: &NodeId, updates: &mpsc::Sender<
         let answer = NodeAnswer { state, look: Fact::Known(reported) };
         if updates.send(Update::Node(node.name.clone(), Box::new(answer))).await.is_err() {
             return ask::not_running();
+        }
+    }
+}
+
+/// Polls the machine's network until the receiver is dropped.
+async fn poll_network(driver: Arc<dyn Driver>, cluster: String, updates: mpsc::Sender<Update>) {
+    loop {
+        sleep(POLL_INTERVAL).await;
+        if updates.send(Update::Network(network::ask(&driver, &cluster).await)).await.is_err() {
+            return;
         }
     }
 }

@@ -35,7 +35,7 @@ impl Machine {
         let scratch = tempfile::tempdir_in(&cache).unwrap();
         let root = Utf8Path::from_path(scratch.path()).unwrap();
         let paths = Paths { state: root.join("state"), run: root.join("run"), cache };
-        let driver = Local::new(paths.clone(), "/bin/true".into());
+        let driver = Local::new(paths.clone(), "/bin/true".into()).without_network_daemon();
         // Remains of a failed test.
         driver.teardown(cluster).await.unwrap();
         Self { _scratch: scratch, paths, driver, cluster: cluster.into(), subnet, image, _turn: turn }
@@ -50,6 +50,8 @@ impl Machine {
         ClusterSpec {
             publish: Vec::new(),
             tunnel: None,
+            exposure: kayak_core::firewall::Exposure::default(),
+            dns_relay: None,
             name: self.cluster.clone(),
             image: self.image.clone(),
             network: ClusterNetwork::Bridge {
@@ -153,6 +155,11 @@ impl Outside {
 
 impl Drop for Outside {
     fn drop(&mut self) {
+        // The kernel would remove the link some time after its namespace, and forwarding stays on for a new interface.
+        let _ = std::process::Command::new("chroot")
+            .arg(&self.root)
+            .args(["ip", "link", "delete", "drv-outside"])
+            .status();
         let _ = self.process.kill();
         let _ = self.process.wait();
     }

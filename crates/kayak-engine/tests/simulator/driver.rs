@@ -12,7 +12,8 @@ use kayak_core::paths::{BINARY, BINARY_DIR};
 use kayak_core::plan::ContainerState;
 use kayak_core::preflight::{Capacity, Finding};
 use kayak_engine::driver::{
-    Cause, ClusterSpec, Comparison, Driver, DriverError, ExecIo, NodeFile, NodeId, NodeSpec, PERSISTENT,
+    Cause, ClusterSpec, Comparison, Driver, DriverError, ExecIo, NetworkReport, NodeFile, NodeId, NodeSpec,
+    PERSISTENT,
 };
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 
@@ -88,6 +89,10 @@ impl Driver for SimDriver {
 
     async fn is_guarded(&self, _: &ClusterSpec) -> Result<bool, DriverError> {
         Ok(self.sim.world().network)
+    }
+
+    async fn network(&self, _: &str) -> Result<NetworkReport, DriverError> {
+        Ok(NetworkReport { is_isolated: self.sim.world().network, faults: Vec::new() })
     }
 
     async fn nodes(&self, _: &str) -> Result<Vec<String>, DriverError> {

@@ -6,6 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use camino::Utf8PathBuf;
 use futures::future::try_join_all;
 use kayak_engine::dirs::Dirs;
+use kayak_engine::driver::local::{Paths, serve_network_daemon};
 use kayak_engine::driver::machines::{Host, Server};
 use kayak_engine::driver::{Cause, Driver as _, NodeId};
 
@@ -23,6 +24,8 @@ pub enum MachineCommand {
     Resume,
     /// Stop this machine's nodes
     Stop,
+    /// Keep the cluster's firewall rules, and relay its DNS queries
+    NetworkDaemon { state: Utf8PathBuf, run: Utf8PathBuf, cache: Utf8PathBuf },
     /// Run a program in a node, with this terminal
     Shell {
         node: String,
@@ -51,6 +54,11 @@ pub fn run(cx: &Context, command: MachineCommand) -> Result<ExitCode, CommandErr
         }
         // Without the lock: the machine shuts down in any case.
         MachineCommand::Stop => drop(block_on(stop::stop(cx, &cluster))?),
+        MachineCommand::NetworkDaemon { state, run, cache } => {
+            let paths = Paths { state, run, cache };
+            let serve = serve_network_daemon(&paths, &cluster);
+            match block_on(async { serve.await.map_err(|error| CommandError::from_cause(error.into())) })? {}
+        }
         MachineCommand::Shell { node, command } => {
             return node::exec(cx, &node, &command, node::Input::Terminal);
         }

@@ -22,6 +22,7 @@ mod diagnostics;
 mod drill;
 mod edited_assets;
 mod edits;
+mod firewall;
 mod host_network;
 mod image;
 mod interrupted_runs;
@@ -129,6 +130,9 @@ const OWN_CLUSTER: Scenarios<fn()> = scenarios![
     backup::cluster_returns_to_its_backup,
     recovery::recover_restores_deleted_control_plane,
     host_network::only_the_configured_interface_reaches_the_cluster,
+    firewall::bridged_cluster_passes_firewalls_and_their_reloads,
+    firewall::cluster_on_the_host_network_opens_ports_and_survives_a_flush,
+    firewall::preflight::closed_ports_are_found_and_the_printed_commands_open_them,
     interrupted_runs::second_run_is_refused_while_the_first_one_works,
 ];
 

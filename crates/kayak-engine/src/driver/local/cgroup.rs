@@ -79,7 +79,18 @@ impl Hierarchies {
         }
     }
 
-    fn processes(&self, group: &str) -> Result<Vec<u32>, LocalError> {
+    /// Moves a process into a group, which is created if necessary.
+    pub(crate) fn enter(&self, group: &str, pid: u32) -> Result<(), LocalError> {
+        // A new group of cgroup v1's cpuset has no processors, and takes no process.
+        for root in self.roots.iter().filter(|root| !root.join("cpuset.mem_exclusive").exists()) {
+            let directory = root.join(group);
+            fs_err::create_dir_all(&directory)?;
+            fs_err::write(directory.join("cgroup.procs"), pid.to_string())?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn processes(&self, group: &str) -> Result<Vec<u32>, LocalError> {
         let mut pids = Vec::new();
         for directory in self.directories(group) {
             collect_processes(&directory, &mut pids)?;

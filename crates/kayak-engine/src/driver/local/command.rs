@@ -1,12 +1,18 @@
 //! Runs programs of this machine and of the node image.
 
+use std::ffi::OsString;
 use std::io;
+use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
 
 use camino::Utf8Path;
+use rustix::fs::{Access, access};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
+use super::oci::PATH;
+
+const NIXOS_PATH: &str = "/run/current-system/sw/bin";
 /// How many bytes of a failed program's output are shown.
 const TAIL: usize = 2000;
 
@@ -46,14 +52,47 @@ pub(crate) async fn run(command: &mut Command, input: &str) -> Result<Vec<u8>, C
     Err(CommandError::Failed { command: line, status: output.status, stderr })
 }
 
+/// Returns this machine's `PATH` with the usual directories of system programs. Units of systemd and logins of users may
+/// lack them.
+pub(crate) fn search_path() -> OsString {
+    let own = std::env::var_os("PATH").filter(|path| !path.is_empty());
+    let all = own.into_iter().chain([PATH, NIXOS_PATH].map(OsString::from));
+    all.collect::<Vec<_>>().join(":".as_ref())
+}
+
+/// Returns the path of a program of this machine.
+pub(crate) fn find(program: &str) -> Option<PathBuf> {
+    let files: Vec<_> = std::env::split_paths(&search_path()).map(|it| it.join(program)).collect();
+    files.into_iter().find(|file| file.is_file() && access(file, Access::EXEC_OK).is_ok())
+}
+
+/// As [`find`]. A program that is missing keeps its name, for the error when it is started.
+pub(crate) fn locate(program: &str) -> PathBuf {
+    find(program).unwrap_or_else(|| program.into())
+}
+
+/// Returns a command that runs a program of this machine, which may run further ones.
+pub(crate) fn of_machine(program: &str) -> Command {
+    let mut command = Command::new(program);
+    command.env("PATH", search_path());
+    command
+}
+
+pub(crate) fn if_installed(program: &str) -> Option<Command> {
+    find(program).map(|_| of_machine(program))
+}
+
+/// Returns a command that runs a program of this machine, which then runs one of the node image.
+pub(crate) fn with_image_path(program: &str) -> Command {
+    let mut command = Command::new(locate(program));
+    command.env_clear().env("PATH", PATH);
+    command
+}
+
 /// Returns a command that runs a program of a root file system with `chroot`, in this machine's namespaces.
 pub(crate) fn in_root(root: &Utf8Path, program: &str) -> Command {
-    let mut command = Command::new("chroot");
-    command.arg(root).arg(program).env_clear().env("PATH", super::oci::PATH);
-    // `chroot` itself is found in this machine's PATH.
-    if let Some(path) = std::env::var_os("PATH") {
-        command.env("PATH", path);
-    }
+    let mut command = with_image_path("chroot");
+    command.arg(root).arg(program);
     command
 }
 

@@ -55,7 +55,7 @@ impl Overlay {
     /// Returns a command that mounts the overlay, and runs the program.
     fn command(&self, program: &Utf8Path) -> Command {
         let options = format!("lowerdir={},upperdir={},workdir={}", self.image, self.upper(), self.work());
-        let mut command = Command::new("unshare");
+        let mut command = command::of_machine("unshare");
         command.args(["--mount", "--propagation", "private", "sh", "-c", MOUNT_AND_RUN, "sh"]);
         command.args([options.as_str(), self.root().as_str()]).arg(program);
         command

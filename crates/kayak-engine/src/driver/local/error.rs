@@ -44,6 +44,12 @@ pub enum LocalError {
     NotRunning(String),
     #[error("failed to list the nftables tables")]
     Tables(#[source] io::Error),
+    #[error("{0} lets no other program add rules; add them there, or set `network.firewall: ignore`")]
+    OwnedTable(String),
+    #[error("the network daemon failed")]
+    Daemon(#[source] io::Error),
+    #[error("failed to listen at {address} for DNS queries of the cluster")]
+    Relay { address: std::net::SocketAddr, source: io::Error },
     #[error("failed to list the addresses")]
     Addresses(#[source] io::Error),
     #[error("failed to remove the network: its tools are in the node image, and `{0}` has none")]

@@ -1,7 +1,6 @@
 //! Creates, starts, stops and removes clusters and nodes on this machine. All operations are idempotent, and clean up after
 //! interrupted runs.
 
-use std::net::IpAddr;
 use std::time::Duration;
 
 use camino::Utf8PathBuf;
@@ -16,10 +15,10 @@ use super::cgroup::{Hierarchies, Process};
 use super::container::{Overlay, Runc};
 use super::error::LocalError;
 use super::inventory::Inventory;
-use super::network::{self, HostResources, Tools};
+use super::network::{self, HostResources, Tools, daemon, forwarding};
 use super::settings::Settings;
 use super::{Local, Paths, disk, image, oci, orphan, paths};
-use crate::driver::{ClusterNetwork, ClusterSpec, NodeId, NodeNetwork, NodeSpec, PERSISTENT};
+use crate::driver::{ClusterSpec, NodeId, NodeNetwork, NodeSpec, PERSISTENT};
 
 /// How long a node may take to stop after SIGTERM: a little longer than its init waits for its processes.
 const STOP: Duration = Duration::from_secs(15);
@@ -60,29 +59,30 @@ impl Local {
 
     async fn connect(&self, cluster: &ClusterRecord) -> Result<(), LocalError> {
         let tools = Tools { root: self.paths.roots(&cluster.spec.name).join(&cluster.root) };
-        tools.connect_cluster(&cluster.spec).await?;
+        tools.connect_cluster(&self.paths, self.daemon.as_ref(), &cluster.spec).await?;
         Settings::kubelet(&self.paths.run).apply(&cluster.spec.name)?;
-        Settings::inotify(&self.paths.run).apply(&cluster.spec.name)?;
-        // On the host network, this machine routes packets to pods.
-        let forwards = cluster.spec.egress
-            || !cluster.spec.publish.is_empty()
-            || matches!(cluster.spec.network, ClusterNetwork::Host(_));
-        let has = |family: fn(&IpAddr) -> bool| {
-            forwards && cluster.spec.pod_ranges.iter().any(|range| family(&range.addr()))
-        };
-        let ipv4 = (Settings::forwarding_ipv4(&self.paths.run), has(IpAddr::is_ipv4));
-        let ipv6 = (Settings::forwarding_ipv6(&self.paths.run)?, has(IpAddr::is_ipv6));
-        [ipv4, ipv6].into_iter().try_for_each(|(forwarding, needed)| {
-            let name = &cluster.spec.name;
-            if needed { forwarding.apply(name) } else { forwarding.release(name) }
-        })
+        Settings::inotify(&self.paths.run).apply(&cluster.spec.name)
     }
 
-    /// Checks whether the firewall rules exist, and were created for this specification.
-    pub(super) fn is_cluster_guarded(&self, cluster: &ClusterSpec) -> Result<bool, LocalError> {
-        paths::check_name(&cluster.name)?;
-        let record: Option<ClusterRecord> = image::readable(&self.paths.cluster_record(&cluster.name))?;
-        Ok(record.is_some_and(|record| record.spec == *cluster) && network::has_rules(&cluster.name)?)
+    /// Checks whether the network was created for this specification, and has no fault that creating it again would repair.
+    pub(super) async fn is_cluster_guarded(&self, cluster: &ClusterSpec) -> Result<bool, LocalError> {
+        let has_daemon = |program| daemon::is_current(&self.paths, program, cluster);
+        if self.cluster_spec(&cluster.name)?.as_ref() != Some(cluster)
+            || !self.daemon.as_ref().map_or(Ok(true), has_daemon)?
+        {
+            return Ok(false);
+        }
+        Ok(network::report(&self.paths, cluster).await?.faults.iter().all(|fault| !fault.is_repairable))
+    }
+
+    pub(super) fn cluster_spec(&self, cluster: &str) -> Result<Option<ClusterSpec>, LocalError> {
+        paths::check_name(cluster)?;
+        let record: Option<ClusterRecord> = image::readable(&self.paths.cluster_record(cluster))?;
+        Ok(record.map(|record| record.spec))
+    }
+
+    pub(super) fn leave_forwarding_to_others(&self, cluster: &str) -> Result<(), LocalError> {
+        forwarding::leave_to_others(&self.paths.run, cluster, self.cluster_spec(cluster)?.as_ref())
     }
 
     pub(super) async fn release_cluster(&self, cluster: &str) -> Result<(), LocalError> {
@@ -98,7 +98,7 @@ impl Local {
                 if let Some(resources) = host_resources {
                     tools.clear_host(cluster, &resources).await?;
                 }
-                tools.disconnect_cluster(cluster).await?;
+                tools.disconnect_cluster(&self.paths, cluster).await?;
             }
             None if host_resources.is_some() || network::is_link(&paths::bridge(cluster))? => {
                 return Err(self.no_tools());
@@ -107,6 +107,7 @@ impl Local {
         }
         groups.remove(&paths::cluster_cgroup(cluster)).await?;
         groups.remove_if_empty(paths::CGROUP)?;
+        self.leave_forwarding_to_others(cluster)?;
         Settings::all(&self.paths.run)?.iter().try_for_each(|settings| settings.release(cluster))?;
         let directory = self.paths.cluster_run(cluster);
         disk::unmount_below(&directory)?;
@@ -330,6 +331,13 @@ impl Local {
     fn no_tools(&self) -> LocalError {
         LocalError::NoTools(paths::unpacked(&self.paths.cache))
     }
+}
+
+/// Returns the specification with which a cluster's network was created, and its tools.
+pub(super) fn recorded_network(paths: &Paths, cluster: &str) -> Result<(ClusterSpec, Tools), LocalError> {
+    let record: ClusterRecord = image::recorded(&paths.cluster_record(cluster))?
+        .ok_or_else(|| LocalError::NotPrepared(cluster.into()))?;
+    Ok((record.spec, Tools { root: paths.roots(cluster).join(record.root) }))
 }
 
 /// Returns what a cluster created on the host network. Other programs create tables and links with the same names there:

@@ -41,11 +41,12 @@ use self::cgroup::{Hierarchies, KILL, Process};
 pub use self::command::CommandError;
 pub use self::error::LocalError;
 use self::inventory::{Inventory, Marks};
+pub use self::network::daemon::serve as serve_network_daemon;
 pub use self::paths::Paths;
 use self::store::Store;
 use super::{
-    Cause, ClusterSpec, Comparison, Driver, DriverError, ExecIo, NodeFile, NodeId, NodeSpec, PERSISTENT,
-    failed,
+    Cause, ClusterSpec, Comparison, Driver, DriverError, ExecIo, NetworkReport, NodeFile, NodeId, NodeSpec,
+    PERSISTENT, failed,
 };
 use crate::dirs::Dirs;
 use crate::machine;
@@ -56,6 +57,7 @@ pub struct Local {
     paths: Paths,
     /// The program that nodes run as kayak.
     kayak: Utf8PathBuf,
+    daemon: Option<network::daemon::Program>,
     /// Held while resources that a cluster's nodes share are created.
     shared: Mutex<()>,
     /// The images of new nodes.
@@ -64,7 +66,14 @@ pub struct Local {
 
 impl Local {
     pub fn new(paths: Paths, kayak: Utf8PathBuf) -> Self {
-        Self { paths, kayak, shared: Mutex::new(()), store: OnceCell::new() }
+        let daemon = Some(network::daemon::Program::new(kayak.clone()));
+        Self { paths, kayak, daemon, shared: Mutex::new(()), store: OnceCell::new() }
+    }
+
+    /// For nodes that do not run kayak, such as those of kubeadm in the benchmark.
+    #[must_use]
+    pub fn without_network_daemon(self) -> Self {
+        Self { daemon: None, ..self }
     }
 
     /// Lists the clusters of which this machine has any remains, sorted.
@@ -116,6 +125,8 @@ impl Local {
         let nodes = self.traces(cluster)?;
         // A damaged record must not keep the rest from being removed.
         let before = image::readable(&self.paths.inventory(cluster))?;
+        // Before the marks, for which a changed setting is a leftover.
+        self.leave_forwarding_to_others(cluster)?;
         let marks = Marks::of(&self.paths, cluster, &nodes)?;
         let destroy = async |node: String| {
             let node = NodeId::new(cluster, node);
@@ -165,7 +176,7 @@ impl Driver for Local {
 
     async fn preflight(&self, cluster: &Cluster) -> Result<Vec<Finding>, DriverError> {
         let Paths { cache, state, .. } = self.paths.clone();
-        Ok(findings(cluster, &look_at_machine(cluster, &Dirs { cache, state })))
+        Ok(findings(cluster, &look_at_machine(cluster, &Dirs { cache, state }).await))
     }
 
     async fn disk(&self) -> Result<Capacity, DriverError> {
@@ -209,7 +220,17 @@ impl Driver for Local {
     }
 
     async fn is_guarded(&self, cluster: &ClusterSpec) -> Result<bool, DriverError> {
-        self.is_cluster_guarded(cluster).map_err(failed("inspect the network of cluster", &cluster.name))
+        self.is_cluster_guarded(cluster)
+            .await
+            .map_err(failed("inspect the network of cluster", &cluster.name))
+    }
+
+    async fn network(&self, cluster: &str) -> Result<NetworkReport, DriverError> {
+        let report = async {
+            let spec = self.cluster_spec(cluster)?.ok_or_else(|| LocalError::NotPrepared(cluster.into()))?;
+            network::report(&self.paths, &spec).await
+        };
+        report.await.map_err(failed("inspect the network of cluster", cluster))
     }
 
     async fn nodes(&self, cluster: &str) -> Result<Vec<String>, DriverError> {

@@ -4,11 +4,17 @@
 //! Nodes exchange packets over the bridge. The machine accepts only replies from them, and forwards only allowed egress.
 //! Egress always has a node's address: the pod network masquerades pods.
 
+pub(crate) mod daemon;
+pub(crate) mod firewall;
+pub(crate) mod forwarding;
 mod host;
+mod isolation;
+mod report;
 mod tables;
 mod tunnel;
 
 pub(crate) use host::{HostResources, POD_LINKS, component_tables, tunnel_links};
+pub(crate) use report::report;
 pub(crate) use tables::list as tables;
 
 use std::fmt::Write as _;
@@ -16,12 +22,14 @@ use std::net::IpAddr;
 
 use camino::Utf8PathBuf;
 use ipnet::IpNet;
+use kayak_core::chain::chain;
+use kayak_core::ports::DNS_RELAY_PORT;
 use kayak_core::services::publish_table;
 
 use super::command::{self, CommandError};
 use super::disk;
 use super::error::LocalError;
-use super::paths;
+use super::paths::{self, Paths};
 use crate::driver::{ClusterNetwork, ClusterSpec, NodeNetwork, NodeSpec};
 
 /// The links of this process's network namespace. `/sys` shows those of the namespace that mounted it.
@@ -40,9 +48,9 @@ impl Tools {
     }
 
     async fn ip_in_node(&self, pid: u32, batch: &str) -> Result<(), CommandError> {
-        let mut command = tokio::process::Command::new("nsenter");
+        let mut command = command::with_image_path("nsenter");
         command.arg(format!("--net=/proc/{pid}/ns/net"));
-        command.arg("chroot").arg(&self.root).args(["ip", "-batch", "-"]);
+        command.arg(command::locate("chroot")).arg(&self.root).args(["ip", "-batch", "-"]);
         command::run(&mut command, batch).await.map(drop)
     }
 
@@ -51,34 +59,58 @@ impl Tools {
         command::run(command.args(["--file", "-"]), rules).await.map(drop)
     }
 
-    /// Creates the missing parts of the cluster's network.
-    pub(crate) async fn connect_cluster(&self, cluster: &ClusterSpec) -> Result<(), LocalError> {
-        let unpublish = if cluster.publish.is_empty() {
-            delete_table("inet", &publish_table(&cluster.name))
-        } else {
-            String::new()
+    /// Creates the missing parts of the cluster's network. Without a program, it gets no network daemon.
+    ///
+    /// Nodes start without the daemon, and behind a firewall that kayak cannot change: [`report`] names what is missing.
+    pub(crate) async fn connect_cluster(
+        &self,
+        paths: &Paths,
+        daemon: Option<&daemon::Program>,
+        cluster: &ClusterSpec,
+    ) -> Result<(), LocalError> {
+        disk::create_directory(&paths.network_run(&cluster.name), 0o700)?;
+        let new_daemon = match daemon {
+            Some(program) if !daemon::is_current(paths, program, cluster)? => Some(program),
+            Some(_) | None => None,
         };
+        if new_daemon.is_some() {
+            daemon::stop(&cluster.name).await?;
+        }
+        let lock = isolation::lock(paths, &cluster.name).await?;
         // The rules come first, so that no packet can pass without them.
+        isolation::write(self, paths, cluster).await?;
         match &cluster.network {
             ClusterNetwork::Bridge { range, gateway, second } => {
-                let networks = networks((*range, *gateway), *second);
-                self.nft(&(unpublish + &rules(cluster, &networks))).await?;
                 let exists = is_link(&paths::bridge(&cluster.name))?;
-                self.ip(&bridge(cluster, &networks, exists)).await?;
+                self.ip(&bridge(cluster, &networks((*range, *gateway), *second), exists)).await?;
                 if let Some(tunnel) = &cluster.tunnel {
                     self.connect_tunnel(&cluster.name, tunnel).await?;
                 }
             }
-            ClusterNetwork::Host(network) => {
-                self.nft(&(unpublish + &host::rules(cluster, network))).await?;
-                self.ip(&host::routes(cluster)).await?;
-            }
+            ClusterNetwork::Host(_) => self.ip(&host::routes(cluster)).await?,
+        }
+        forwarding::apply(&paths.run, cluster)?;
+        if let Err(error) = firewall::admit(self, paths, cluster).await {
+            tracing::warn!("the machine's firewall may block the cluster: {}", chain(&error));
+        }
+        drop(lock);
+        if let Some(program) = new_daemon
+            && let Err(error) = daemon::start(paths, program, cluster).await
+        {
+            tracing::warn!("the network daemon does not run: {}", chain(&error));
         }
         Ok(())
     }
 
-    /// Removes the remaining parts of the cluster's network.
-    pub(crate) async fn disconnect_cluster(&self, cluster: &str) -> Result<(), LocalError> {
+    /// Removes the remaining parts of the cluster's network. Its daemon must have ended.
+    pub(crate) async fn disconnect_cluster(&self, paths: &Paths, cluster: &str) -> Result<(), LocalError> {
+        // First: these rules accept everything that the cluster's own table lets pass.
+        if let Err(error) = firewall::withdraw(self, paths, cluster).await {
+            let (comment, reason) = (table(cluster), chain(&error));
+            tracing::warn!(
+                "remove the rules with the comment `{comment}` from the machine's firewall: {reason}"
+            );
+        }
         self.unlink(&paths::tunnel(cluster)).await?;
         self.unlink(&paths::bridge(cluster)).await?;
         let metric = paths::metric(cluster).to_string();
@@ -140,6 +172,18 @@ pub(crate) fn is_link(name: &str) -> Result<bool, LocalError> {
 /// Checks whether the cluster's rules exist. Other programs may have flushed the ruleset.
 pub(crate) fn has_rules(cluster: &str) -> Result<bool, LocalError> {
     Ok(tables().map_err(LocalError::Tables)?.contains(&format!("inet {}", table(cluster))))
+}
+
+/// Returns the script for `nft` that replaces the cluster's table atomically.
+fn script(cluster: &ClusterSpec) -> String {
+    let unpublish = cluster.publish.is_empty().then(|| delete_table("inet", &publish_table(&cluster.name)));
+    let rules = match &cluster.network {
+        ClusterNetwork::Bridge { range, gateway, second } => {
+            rules(cluster, &networks((*range, *gateway), *second))
+        }
+        ClusterNetwork::Host(network) => host::rules(cluster, network),
+    };
+    unpublish.unwrap_or_default() + &rules
 }
 
 /// Creates the table first: `nft` cannot delete a missing one.
@@ -214,7 +258,10 @@ fn rules(cluster: &ClusterSpec, networks: &[(IpNet, IpAddr)]) -> String {
     let tunnel = cluster.tunnel.as_ref().map(|it| tunnel::chains(&cluster.name, it)).unwrap_or_default();
     let resolver = if cluster.egress {
         // This machine may be the nodes' name server.
-        format!("    iifname \"{bridge}\" meta l4proto {{ 6, 17 }} th dport 53 accept\n")
+        let ports = [53].into_iter().chain(cluster.dns_relay.as_ref().map(|_| DNS_RELAY_PORT));
+        let rule =
+            |port| format!("    iifname \"{bridge}\" meta l4proto {{ 6, 17 }} th dport {port} accept\n");
+        ports.map(rule).collect()
     } else {
         String::new()
     };
@@ -228,7 +275,7 @@ fn rules(cluster: &ClusterSpec, networks: &[(IpNet, IpAddr)]) -> String {
     format!(
         "{replaced}\
          table inet {table} {{\n\
-         {outside}{tunnel}\
+         {outside}{tunnel}{relay}\
          \x20 chain input {{\n\
          \x20   type filter hook input priority filter; policy accept;\n\
          \x20   iifname \"{bridge}\" ct state established,related accept\n\
@@ -239,6 +286,7 @@ fn rules(cluster: &ClusterSpec, networks: &[(IpNet, IpAddr)]) -> String {
          \x20 }}\n\
          }}\n",
         replaced = delete_table("inet", &table),
+        relay = daemon::relay_chains(cluster),
     )
 }
 
@@ -350,6 +398,8 @@ mod tests {
         ClusterSpec {
             publish: Vec::new(),
             tunnel: None,
+            exposure: kayak_core::firewall::Exposure::default(),
+            dns_relay: None,
             name: "home".into(),
             image: "kayak.local/node:v1".into(),
             network: ClusterNetwork::Bridge { range: nodes()[0].0, gateway: nodes()[0].1, second: None },

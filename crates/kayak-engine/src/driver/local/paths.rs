@@ -64,6 +64,15 @@ impl Paths {
         self.run.join(cluster)
     }
 
+    /// The state of the cluster's firewall rules and of its network daemon.
+    pub(crate) fn network_run(&self, cluster: &str) -> Utf8PathBuf {
+        self.cluster_run(cluster).join("network")
+    }
+
+    pub(crate) fn daemon_log(&self, cluster: &str) -> Utf8PathBuf {
+        self.network_run(cluster).join("daemon.log")
+    }
+
     /// runc's state directory.
     pub(crate) fn runc(&self, cluster: &str) -> Utf8PathBuf {
         self.cluster_run(cluster).join("runc")
@@ -105,6 +114,11 @@ pub(crate) fn cgroup(node: &NodeId) -> String {
 
 pub(crate) fn cluster_cgroup(cluster: &str) -> String {
     format!("{CGROUP}/{cluster}")
+}
+
+/// No node can have this name.
+pub(crate) fn daemon_cgroup(cluster: &str) -> String {
+    format!("{}/network_daemon", cluster_cgroup(cluster))
 }
 
 /// The control group of everything that kayak runs.

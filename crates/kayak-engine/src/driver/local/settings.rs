@@ -54,12 +54,7 @@ enum Change {
 pub(crate) fn to_restore(run: &Utf8Path, cluster: &str) -> Result<BTreeMap<String, String>, LocalError> {
     let mut values = BTreeMap::new();
     for settings in Settings::all(run)? {
-        if disk::names(&settings.clusters())? == [cluster] {
-            for (name, _) in &settings.changes {
-                let before = disk::read(&settings.before(name))?;
-                values.extend(before.map(|before| (name.clone(), text(&before))));
-            }
-        }
+        values.extend(settings.to_restore(cluster)?);
     }
     Ok(values)
 }
@@ -186,6 +181,27 @@ impl Settings {
                 Ok(())
             }
         })
+    }
+
+    /// Returns the old values if this cluster is the last one that needs the changes.
+    pub(crate) fn to_restore(&self, cluster: &str) -> Result<BTreeMap<String, String>, LocalError> {
+        let mut values = BTreeMap::new();
+        if disk::names(&self.clusters())? == [cluster] {
+            for (name, _) in &self.changes {
+                values.extend(disk::read(&self.before(name))?.map(|before| (name.clone(), text(&before))));
+            }
+        }
+        Ok(values)
+    }
+
+    /// Forgets the old values if no other cluster needs the changes, which then stay.
+    pub(crate) fn abandon(&self, cluster: &str) -> Result<(), LocalError> {
+        let Some(_lock) = self.lock()? else { return Ok(()) };
+        if disk::names(&self.clusters())? == [cluster] { disk::remove(&self.directory) } else { Ok(()) }
+    }
+
+    pub(crate) fn directory(&self) -> &Utf8Path {
+        &self.directory
     }
 
     /// Restores the old values if no other cluster needs the changes.

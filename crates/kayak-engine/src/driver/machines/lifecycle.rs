@@ -7,14 +7,17 @@ use camino::Utf8PathBuf;
 use futures::future::{join_all, try_join_all};
 use kayak_bundle::Bundle;
 use kayak_core::cluster::{Cluster, Placement};
+use kayak_core::firewall::CONTROLLER_PORTS;
 use kayak_core::plan::ContainerState;
 
 use super::engine::{self, State};
-use super::protocol::Request;
+use super::protocol::{Request, printable};
 use super::record::{Record, Summary};
 use super::{Machine, Machines, MachinesError, guard};
 use crate::driver::local::disk;
-use crate::driver::{Cause, ClusterNetwork, ClusterSpec, Comparison, NodeId, Tunnel};
+use crate::driver::{
+    Cause, ClusterNetwork, ClusterSpec, Comparison, NetworkFault, NetworkReport, NodeId, Tunnel, Unreachable,
+};
 
 impl Machine {
     async fn runs_nodes(&self, cluster: &str) -> Result<bool, Cause> {
@@ -158,6 +161,12 @@ impl Machines {
                 let interface = self.config.as_ref().and_then(|config| config.interface(Some(&machine.name)));
                 host.interface = interface.unwrap_or_else(|| host.interface.clone());
                 host.address = machine.address.unwrap_or(host.address);
+                let mut nodes = self.config.iter().flat_map(|config| &config.nodes);
+                if !machine.has_controller()
+                    && !nodes.any(|it| it.may_control && machine.nodes.contains(&it.name))
+                {
+                    spec.exposure.ports.retain(|port| !CONTROLLER_PORTS.contains(port));
+                }
             }
         }
         let others = self.remaining().filter(|other| other.name() != machine.name);
@@ -169,6 +178,36 @@ impl Machines {
         peers.dedup();
         spec.tunnel = spec.tunnel.map(|tunnel| Tunnel { address: machine.address, peers, ..tunnel });
         spec
+    }
+
+    /// Skips machines whose nodes do not run: the checks of those nodes report that.
+    pub(super) async fn inspect_networks(&self) -> Result<NetworkReport, Cause> {
+        let inspect = async |(machine, _): (&Machine, &Placement)| {
+            let ask = async {
+                if !machine.runs_nodes(&self.cluster).await? {
+                    return Ok(None);
+                }
+                machine.connection.ask::<NetworkReport>(&Request::Network).await.map(Some)
+            };
+            match ask.await {
+                Err(error) if error.is::<Unreachable>() => Ok(None),
+                asked => Ok::<_, Cause>(
+                    asked.map_err(|it| machine.named(it))?.map(|it| (machine.name().to_owned(), it)),
+                ),
+            }
+        };
+        let mut all = NetworkReport { is_isolated: true, faults: Vec::new() };
+        for (machine, report) in
+            try_join_all(self.configured().map(inspect).collect::<Vec<_>>()).await?.into_iter().flatten()
+        {
+            all.is_isolated &= report.is_isolated;
+            let named = |it: NetworkFault| NetworkFault {
+                what: printable(&format!("machine `{machine}`: {}", it.what)),
+                ..it
+            };
+            all.faults.extend(report.faults.into_iter().map(named));
+        }
+        Ok(all)
     }
 
     /// Fails if a firewall between two machines drops the tunnel's packets. Otherwise etcd would report that, minutes later.

@@ -42,8 +42,8 @@ use self::protocol::{Request, printable};
 pub use self::record::{CHECKOUT, REPLICA, Record};
 pub use self::server::{Host, Server};
 use super::{
-    Base64, Cause, ClusterSpec, Comparison, Driver, DriverError, ExecIo, FileContent, NodeFile, NodeId,
-    NodeSpec, Unreachable, failed,
+    Base64, Cause, ClusterSpec, Comparison, Driver, DriverError, ExecIo, FileContent, NetworkReport,
+    NodeFile, NodeId, NodeSpec, Unreachable, failed,
 };
 use crate::dirs::Dirs;
 use crate::event::Listener;
@@ -309,6 +309,10 @@ impl Driver for Machines {
                 .map_err(failed("inspect machine", machine.name()))
         };
         Ok(try_join_all(self.configured().map(ask).collect::<Vec<_>>()).await?.into_iter().all(|is| is))
+    }
+
+    async fn network(&self, cluster: &str) -> Result<NetworkReport, DriverError> {
+        self.inspect_networks().await.map_err(failed("inspect the network of cluster", cluster))
     }
 
     /// Lists the nodes of the record: a machine cannot claim those of another one.

@@ -39,6 +39,7 @@ pub(super) enum Request {
     Release,
     Teardown,
     IsGuarded(ClusterSpec),
+    Network,
     Nodes,
     Create(NodeSpec),
     Update(NodeSpec),

@@ -132,6 +132,7 @@ impl<H: Host> Server<H> {
                 json(compared)
             }
             Request::IsGuarded(spec) => json(driver.is_guarded(&spec).await?),
+            Request::Network => json(driver.network(cluster).await?),
             Request::Nodes => json(driver.nodes(cluster).await?),
             Request::Create(spec) => {
                 driver.prepare_images().await?;

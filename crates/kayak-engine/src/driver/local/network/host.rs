@@ -8,11 +8,12 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use ipnet::IpNet;
 use kayak_core::cluster::HostNetwork;
+use kayak_core::dns::relay_address;
 use kayak_core::node::{NAT_EXEMPTION_TABLE, api_address_label, vip_label};
 use kayak_core::pod_network;
 use serde::Deserialize;
 
-use super::{NEIGHBOUR_DISCOVERY, REJECT, Tools, by_family, delete_table, table};
+use super::{NEIGHBOUR_DISCOVERY, REJECT, Tools, by_family, daemon, delete_table, table};
 use crate::driver::local::command;
 use crate::driver::local::error::LocalError;
 use crate::driver::local::paths;
@@ -112,7 +113,9 @@ pub(super) fn routes(cluster: &ClusterSpec) -> String {
     }
     // Packets from this machine to a service are routed before kube-proxy rewrites their destination, and dropped if there
     // is no route. For IPv6, the kernel accepts only `local` routes on the loopback interface.
-    for range in &cluster.service_ranges {
+    let relay =
+        daemon::relay_listener(cluster).map(|listener| IpNet::from(relay_address(listener.is_ipv4())));
+    for range in cluster.service_ranges.iter().chain(&relay) {
         let (kind, table) = if range.addr().is_ipv4() { ("", "") } else { ("local ", " table main") };
         let _ = writeln!(batch, "route replace {kind}{range} dev lo{table} metric {metric}");
     }
@@ -123,12 +126,13 @@ pub(super) fn routes(cluster: &ClusterSpec) -> String {
 pub(super) fn rules(cluster: &ClusterSpec, network: &HostNetwork) -> String {
     let table = table(&cluster.name);
     format!(
-        "{}table inet {table} {{\n{}{}{}{}}}\n",
+        "{}table inet {table} {{\n{}{}{}{}{}}}\n",
         delete_table("inet", &table),
         prerouting(cluster, network),
         forward(cluster, network),
         input(cluster, network),
         output(cluster),
+        daemon::relay_chains(cluster),
     )
 }
 
@@ -275,6 +279,8 @@ mod tests {
         ClusterSpec {
             publish: Vec::new(),
             tunnel: None,
+            exposure: kayak_core::firewall::Exposure::default(),
+            dns_relay: None,
             name: "home".into(),
             image: "kayak.local/node:v1".into(),
             network: ClusterNetwork::Host(network()),
