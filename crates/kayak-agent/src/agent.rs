@@ -31,7 +31,7 @@ use crate::supervise::Supervisor;
 use crate::tasks::TaskGroups;
 use crate::vip::Vip;
 use crate::{
-    address, approver, backups, certificates, checkpoint, etcd, images, leases, load_balancer, metrics,
+    address, approver, backups, certificates, checkpoint, disk, etcd, images, leases, load_balancer, metrics,
     nat_exemption, pod_network, prepare, programs, registration, remote_members, replicas, role, services,
     settings, status, vip, volumes,
 };
@@ -210,6 +210,10 @@ impl Agent {
             tasks.spawn(nat_exemption::run(config.clone(), controllers.clone(), status_store.clone()));
         });
 
+        // Before anything is written: the node may have started on a full disk.
+        tasks.ensure("disk reserve", config.controller.is_some(), |&is_controller, tasks| {
+            tasks.spawn(disk::keep_reserve(is_controller));
+        });
         let with_hosts = remote_members::add_hosts(config, &controllers.borrow());
         prepare(&with_hosts, status_store).await;
         volumes::restore(status_store).await;

@@ -13,6 +13,7 @@ mod content;
 mod controllers;
 mod databases;
 mod descriptor;
+mod disk;
 mod dns;
 pub mod etcd;
 mod exec;

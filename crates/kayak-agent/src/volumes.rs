@@ -16,6 +16,8 @@ const ATTRIBUTES: [&str; 3] = ["--numeric-owner", "--xattrs", "--xattrs-include=
 /// The prefix of kayak's directories. They are beside the volumes, which may have a separate disk.
 const OWN: &str = ".kayak-";
 const SUBJECT: &str = "volumes";
+/// Begins the trouble of a node that could not unpack its volumes.
+pub const NOT_RESTORED: &str = "The volumes of the backup were not restored";
 
 /// Returns the command that prints all volumes as a tar archive, and nothing if there are none. It exits with 1 if files
 /// changed meanwhile.
@@ -25,6 +27,12 @@ pub fn pack_command() -> Vec<String> {
         "tar --create --sparse '{attributes}' '--exclude=./{OWN}*' --exclude=./lost+found -C {VOLUMES_DIR} ."
     );
     vec!["sh".into(), "-c".into(), format!("test ! -d {VOLUMES_DIR} || exec {tar}")]
+}
+
+/// Returns the command that prints the bytes of all volumes, followed by a tab.
+pub fn size_command() -> Vec<String> {
+    let du = format!("du --summarize --block-size=1 '--exclude={OWN}*' {VOLUMES_DIR}");
+    vec!["sh".into(), "-c".into(), format!("test ! -d {VOLUMES_DIR} || exec {du}")]
 }
 
 /// Measures the file system that has the volumes, or will have the first one.
@@ -42,33 +50,33 @@ pub(crate) fn storage() -> io::Result<Storage> {
     Ok(Storage { volumes, capacity, used: capacity.saturating_sub(free), available })
 }
 
-/// Unpacks what `kayak restore` has given to the stopped node. Pods must not start without their data, so it tries until that
-/// succeeds.
+/// Unpacks what `kayak restore` has given to the stopped node, before any pod starts. A failure must not keep etcd from
+/// starting; a pod whose volume is missing does not start anyway.
 pub(crate) async fn restore(status_store: &StatusStore) {
-    while let Err(error) = unpack_all(GIVEN_VOLUMES_DIR.as_ref(), VOLUMES_DIR.as_ref()).await {
-        status_store.trouble(
-            SUBJECT,
-            &format!(
-                "No pod starts until the volumes in `{GIVEN_VOLUMES_DIR}` are restored or removed: {error}."
-            ),
-        );
-        tokio::time::sleep(std::time::Duration::from_secs(30)).await;
+    if let Err(error) = unpack_all(GIVEN_VOLUMES_DIR.as_ref(), VOLUMES_DIR.as_ref()).await {
+        // tar has a line for each file.
+        let error = error.to_string();
+        let reason = error.lines().next().unwrap_or_default();
+        let remedy = "Restore the backup again, or reboot the node to continue with the present volumes";
+        status_store.trouble(SUBJECT, &format!("{NOT_RESTORED}: {reason}. {remedy}."));
     }
-    status_store.resolved(SUBJECT);
 }
 
+/// Removes the archives even after a failure: at a later start, they would replace newer data.
 async fn unpack_all(given: &Path, volumes: &Path) -> io::Result<()> {
     if !fs::exists(given)? {
         return Ok(());
     }
+    let mut result = Ok(());
     for archive in fs::read_dir(given)? {
         let archive = archive?.path();
-        if archive.extension().is_some_and(|extension| extension == "tar") {
-            unpack(&archive, volumes).await?;
+        if archive.extension().is_some_and(|extension| extension == "tar") && archive.metadata()?.len() > 0 {
+            result = result.and(unpack(&archive, volumes).await);
         }
         files::remove(&archive)?;
     }
-    files::sync_directory(given)
+    files::sync_directory(given)?;
+    result.and(files::remove(&volumes.join(format!("{OWN}new"))))
 }
 
 /// Replaced volumes are renamed, not removed.
@@ -90,4 +98,23 @@ async fn unpack(archive: &Path, volumes: &Path) -> io::Result<()> {
     }
     fs::remove_dir(new)?;
     Ok(rustix::fs::syncfs(fs::File::open(volumes)?.file())?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn failed_restore_keeps_the_volumes_and_leaves_nothing() {
+        let root = tempfile::tempdir().unwrap();
+        let [saved, given, volumes] = ["saved", "given", "volumes"].map(|name| root.path().join(name));
+        files::write(&saved.join("db/rows"), &vec![1; 100_000]).unwrap();
+        files::write(&volumes.join("db/rows"), b"present").unwrap();
+        let tar = std::process::Command::new("tar").args(["--create", "db"]).current_dir(&saved).output();
+        files::write(&given.join("node.tar"), &tar.unwrap().stdout[..50_000]).unwrap();
+
+        assert!(unpack_all(&given, &volumes).await.is_err());
+        assert_eq!(fs::read_to_string(volumes.join("db/rows")).unwrap(), "present");
+        assert_eq!([given, volumes].map(|directory| directory.read_dir().unwrap().count()), [0, 1]);
+    }
 }

@@ -16,6 +16,7 @@ pub mod cis;
 pub mod cluster;
 pub mod component;
 pub mod config;
+pub mod disk;
 pub mod dns;
 pub mod drain;
 pub mod drill;

@@ -24,6 +24,8 @@ pub const JOINED_CLUSTER: &str = "/etc/kubernetes/kayak/joined.json";
 pub const INVITATION_FILE: &str = "/var/lib/kayak/invitation.json";
 /// The controllers as the API reported them last: a JSON object, node name to the address and port of its API server.
 pub const REPORTED_CONTROLLERS: &str = "/var/lib/kayak/controllers.json";
+/// A file that holds disk space for the time when the disk is full.
+pub const DISK_RESERVE: &str = "/var/lib/kayak/reserve";
 /// Checkpoints' generations, one directory per component.
 pub const CHECKPOINTS_DIR: &str = "/var/lib/kayak/checkpoints";
 

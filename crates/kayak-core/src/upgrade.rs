@@ -9,6 +9,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::cluster::{Cluster, Images};
+use crate::disk::Disk;
 use crate::format::FORMAT;
 use crate::join::minor;
 use crate::names::{
@@ -17,7 +18,7 @@ use crate::names::{
 };
 use crate::paths::MANIFEST_DIR;
 use crate::plan::{Fact, Plan, Step};
-use crate::preflight::{Capacity, Finding};
+use crate::preflight::Finding;
 
 pub use check::DeprecatedApi;
 
@@ -36,8 +37,8 @@ pub struct Running {
     /// CustomResourceDefinitions.
     pub definitions: Fact<Vec<Value>>,
     pub pods: Fact<Vec<Value>>,
-    /// The file system with the nodes' data.
-    pub disk: Fact<Capacity>,
+    /// The disk with the data of each node.
+    pub disks: Fact<Vec<Disk>>,
     /// The [format](crate::format) of the kayak that changed the cluster last.
     pub format: u64,
 }
@@ -85,7 +86,7 @@ impl Upgrade {
     pub fn new(cluster: &Cluster, containerd: &str, running: &Running, plan: Plan) -> Self {
         let components = changes(&running.versions, &cluster.images, containerd);
         Self {
-            findings: check::findings(&components, running, cluster.nodes.len()),
+            findings: check::findings(&components, running),
             seconds: seconds(&plan, cluster.controllers().count()),
             restarting_pods: running.pods.known().ok().map(|pods| restarting_pods(&plan, pods)),
             point_of_no_return: point_of_no_return(&plan, &components, running.format),

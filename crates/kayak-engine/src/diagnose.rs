@@ -12,6 +12,11 @@ use crate::status::{CheckReport, Problem, Report};
 
 /// Returns the fixes that the status names, and general ones if something fails without a known cause.
 pub fn fixes(report: &Report) -> BTreeSet<Fix> {
+    if report.has_full_disk() {
+        // Stopped nodes start with their reserve. Anything else would only write more.
+        let is_stopped = report.nodes.iter().any(|node| node.state == Some(ContainerState::Stopped));
+        return is_stopped.then(Fix::resume).into_iter().collect();
+    }
     let failed = || report.checks.iter().filter(|check| check.holds != Some(true));
     let mut fixes: BTreeSet<_> = failed().flat_map(|check| &check.fixes).cloned().collect();
     fixes.extend(report.problems.iter().filter_map(|problem| problem.fix.clone()));
@@ -127,6 +132,7 @@ mod tests {
             problems: vec![Problem { what: "a cause".into(), since: None, fix }],
             checks: failed.into_iter().map(check).chain(held).collect(),
             certificates: Vec::new(),
+            disks: Vec::new(),
             seconds: 0.0,
         };
         fixes(&report).into_iter().collect()

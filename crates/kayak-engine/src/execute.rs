@@ -1,5 +1,7 @@
 //! Executes the phases of a plan.
 
+mod restore;
+
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -82,7 +84,12 @@ impl Executor<'_> {
         let start = Instant::now();
         (self.report)(Event::PhaseStarted { phase: phase.id });
         for steps in phase.steps.chunk_by(|one, next| one.node().is_some() && next.node().is_some()) {
-            self.parallel(phase.id, steps).await?;
+            if let Err(error) = self.parallel(phase.id, steps).await {
+                if matches!(steps, [Step::GiveEtcdData { .. } | Step::GiveVolumes { .. }]) {
+                    self.abandon_restore(phase).await;
+                }
+                return Err(error);
+            }
         }
         let waits: FuturesUnordered<_> = phase
             .gate
@@ -134,8 +141,7 @@ impl Executor<'_> {
                 self.put(node, ETCD_SNAPSHOT_FILE, FileContent::CopyOf(file.clone())).await?;
             }
             Step::GiveVolumes { node, file } => {
-                let path = format!("{GIVEN_VOLUMES_DIR}/{}", file.file_name().unwrap_or_default());
-                self.put(node, &path, FileContent::CopyOf(file.clone())).await?;
+                self.put(node, &given_volumes(file), FileContent::CopyOf(file.clone())).await?;
             }
             Step::ForgetNode(node) => self.delete(&[node_id(node)]).await?,
             Step::WriteFiles { node, paths } => self.write_files(node, paths).await?,
@@ -293,6 +299,11 @@ impl Executor<'_> {
         let mirrors: Vec<_> = temporary_mirrors(node).collect();
         Ok(api::delete(self.cluster.client(), &mirrors).await?)
     }
+}
+
+/// Returns where a node gets an archive of volumes.
+fn given_volumes(archive: &Utf8Path) -> String {
+    format!("{GIVEN_VOLUMES_DIR}/{}", archive.file_name().unwrap_or_default())
 }
 
 /// Refuses to change a cluster that another machine has taken over.

@@ -79,6 +79,11 @@ impl Images {
         read.await.map_err(ImageError::Task)?
     }
 
+    /// Returns the bytes that a node needs for the images: containerd keeps the layers, and unpacks them, which may double them.
+    pub fn size_in_node(&self) -> io::Result<u64> {
+        Ok(3 * self.copy.metadata()?.len())
+    }
+
     /// Loads the images into a node's container runtime, and returns their references.
     pub async fn load(&self, driver: &dyn Driver, node: &NodeId) -> Result<Vec<String>, ImageError> {
         let mut copy = &self.copy;

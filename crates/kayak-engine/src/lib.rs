@@ -9,6 +9,7 @@ pub mod cis;
 pub mod cluster;
 pub mod diagnose;
 pub mod dirs;
+pub mod disks;
 pub mod drain;
 pub mod drill;
 pub mod driver;

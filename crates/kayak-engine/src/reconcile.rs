@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_core::assets::AssetsError;
 use kayak_core::cluster::Cluster;
+use kayak_core::disk::{self, NoSpace};
 use kayak_core::fields::{Change, changes};
 use kayak_core::object::{Object, ObjectId};
 use kayak_core::pki::is_root;
@@ -16,7 +17,6 @@ use kayak_core::plan::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::api;
 use crate::cluster::ClusterHandle;
 use crate::driver::{Cause, DriverError};
 use crate::event::{Event, Listener};
@@ -24,6 +24,7 @@ use crate::execute::{ExecuteError, Executor, require_manager};
 use crate::observe::{ObserveError, observe};
 use crate::roles::{self, RoleError};
 use crate::settings::{self, SettingError};
+use crate::{api, disks};
 
 /// How many differences an error lists.
 const SHOWN: usize = 8;
@@ -68,6 +69,8 @@ pub enum ReconcileError {
     Role(#[from] RoleError),
     #[error(transparent)]
     Setting(#[from] SettingError),
+    #[error(transparent)]
+    NoSpace(#[from] NoSpace),
     /// The plan breaks a rule of [`lint`].
     #[error("refused to execute a plan that {0}")]
     Unsafe(Violation),
@@ -169,6 +172,8 @@ pub async fn decide(
     if let Some(note) = lint(&plan, &observed).into_iter().next() {
         return Err(ReconcileError::Unsafe(note));
     }
+    let needs = disks::needs(cluster, &plan).await.map_err(ReconcileError::Driver)?;
+    disk::require("restore the data", &needs)?;
     tracing::info!("plan:\n{plan}");
     Ok(Decision { plan, observed })
 }

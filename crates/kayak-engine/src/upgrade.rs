@@ -4,7 +4,7 @@ mod rehearsal;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use kayak_core::assets::{AssetsError, CLUSTER_FILE, Content};
 use kayak_core::chain::chain;
 use kayak_core::format;
@@ -27,27 +27,28 @@ pub enum UpgradeError {
 /// Observes a cluster. `cluster` has the assets that it was last brought up with: its health is judged by them.
 pub async fn observe(cluster: &ClusterHandle) -> Result<Running, UpgradeError> {
     let (client, kubeconfig) = (cluster.client(), cluster.assets.kubeconfig());
+    let nodes: Vec<_> = cluster.assets.cluster.nodes.iter().map(|node| cluster.node_id(&node.name)).collect();
     let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-    let (report, deprecated_apis, definitions, pods, disk) = tokio::join!(
+    let (report, deprecated_apis, definitions, pods, disks) = tokio::join!(
         Box::pin(status::report(cluster)),
         within("the API", TIMEOUT, Box::pin(deprecated_apis(&kubeconfig))),
         within("the API", TIMEOUT, list(client, definitions)),
         within("the API", TIMEOUT, list(client, "/api/v1/pods")),
-        cluster.driver.disk(),
+        try_join_all(nodes.iter().map(|node| cluster.driver.disk(node, None))),
     );
     let report = report?;
     let format = match cluster.assets.files.get(CLUSTER_FILE) {
         Some(Content::File(json)) => format::version(json),
         Some(Content::Link(_)) | None => None,
     };
-    let disk = disk.map_or_else(|error| Fact::Unknown(chain(&error)), Fact::Known);
+    let disks = disks.map_or_else(|error| Fact::Unknown(chain(&error)), Fact::Known);
     Ok(Running {
         versions: versions(&report),
         unhealthy: unhealthy(&report),
         deprecated_apis,
         definitions,
         pods,
-        disk,
+        disks,
         format: format.unwrap_or(format::FORMAT),
     })
 }

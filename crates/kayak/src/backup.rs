@@ -26,6 +26,9 @@ const KEYS: &str = "keys";
 /// The directory of a backup with the volumes, `NODE.tar` each.
 pub const VOLUMES: &str = "volumes";
 
+/// What a backup needs disk space for.
+pub const PURPOSE: &str = "write the backup";
+
 /// A backup to make.
 pub struct Backup {
     pub name: Name,
@@ -70,6 +73,12 @@ impl Backup {
         members.snapshot(|bytes| writer.append(SNAPSHOT, bytes)).await?;
         Ok(writer)
     }
+}
+
+/// Returns the directory that a draft is written to: the store's, or `scratch` before an upload.
+pub fn draft_directory(store: &Store, name: &Name, scratch: &Utf8Path) -> Utf8PathBuf {
+    let location = Utf8PathBuf::from(store.location(name));
+    location.parent().filter(|_| location.is_absolute()).unwrap_or(scratch).to_owned()
 }
 
 /// Records a backup for `kayak status`. The backup is good even if that fails, as it does when etcd is full.

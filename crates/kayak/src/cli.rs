@@ -9,8 +9,8 @@ use clap::{ArgMatches, FromArgMatches as _, Parser, Subcommand};
 use crate::commands;
 use crate::context::Context;
 use crate::error::CommandError;
-use crate::help;
 use crate::report::Output;
+use crate::{disks, help};
 
 /// Turns Linux machines into a self-hosted Kubernetes cluster
 #[derive(Parser)]
@@ -135,45 +135,54 @@ impl Cli {
     }
 
     pub fn run(self) -> Result<ExitCode, CommandError> {
-        let cx = Context::new(self.output, self.cluster);
+        let cx = Context::new(self.output, self.cluster.clone());
+        let is_inside = matches!(self.command, Command::Inside(_) | Command::Machine(_));
+        self.dispatch(&cx).map_err(|error| {
+            // Programs report a full disk in many ways, mostly as a timeout.
+            let full = if is_inside { Vec::new() } else { disks::full(&cx) };
+            full.into_iter().fold(error, CommandError::hint)
+        })
+    }
+
+    fn dispatch(self, cx: &Context) -> Result<ExitCode, CommandError> {
         match self.command {
-            Command::Up(args) => commands::up::run(&cx, &args),
-            Command::Plan(args) => commands::plan::run(&cx, &args),
-            Command::Upgrade(args) => commands::upgrade::run(&cx, &args),
-            Command::Stop => commands::stop::run(&cx),
-            Command::Resume(args) => commands::resume::run(&cx, &args),
-            Command::Recover(args) => commands::recover::run(&cx, &args),
-            Command::Backup(args) => commands::backup::run(&cx, &args),
-            Command::Restore(args) => commands::restore::run(&cx, &args),
-            Command::Etcd(command) => commands::etcd::run(&cx, &command),
-            Command::Enable(args) => commands::enable::run(&cx, &args),
-            Command::Disable => commands::disable::run(&cx),
-            Command::Preflight(args) => commands::preflight::run(&cx, &args),
-            Command::Down(args) => commands::down::run(&cx, &args),
-            Command::Render(args) => commands::render::run(&cx, &args),
-            Command::Start(args) => commands::start::run(&cx, &args),
-            Command::Token(command) => commands::token::run(&cx, &command),
-            Command::Join(args) => commands::join::run(&cx, &args),
-            Command::Phases => commands::phases::run(&cx),
-            Command::Status(args) => commands::status::run(&cx, &args),
-            Command::Dashboard(args) => commands::dashboard::run(&cx, &args),
-            Command::Monitoring(args) => commands::monitoring::run(&cx, &args),
-            Command::Certs(args) => commands::certs::run(&cx, &args),
-            Command::Support(args) => commands::support::run(&cx, &args),
-            Command::Drill(args) => commands::drill::run(&cx, &args),
-            Command::Kubectl(args) => commands::kubectl::run(&cx, &args),
-            Command::Kubeconfig(args) => commands::kubeconfig::run(&cx, &args),
-            Command::Forward(args) => commands::forward::run(&cx, &args),
-            Command::Admin(command) => commands::admin::run(&cx, &command),
-            Command::Machine(command) => commands::machine::run(&cx, command),
-            Command::Node(command) => commands::node::run(&cx, command),
-            Command::Image(command) => commands::image::run(&cx, command),
-            Command::Bundle(command) => commands::bundle::run(&cx, command),
-            Command::Audit(args) => commands::audit::run(&cx, &args),
-            Command::Config(command) => commands::config::run(&cx, command),
+            Command::Up(args) => commands::up::run(cx, &args),
+            Command::Plan(args) => commands::plan::run(cx, &args),
+            Command::Upgrade(args) => commands::upgrade::run(cx, &args),
+            Command::Stop => commands::stop::run(cx),
+            Command::Resume(args) => commands::resume::run(cx, &args),
+            Command::Recover(args) => commands::recover::run(cx, &args),
+            Command::Backup(args) => commands::backup::run(cx, &args),
+            Command::Restore(args) => commands::restore::run(cx, &args),
+            Command::Etcd(command) => commands::etcd::run(cx, &command),
+            Command::Enable(args) => commands::enable::run(cx, &args),
+            Command::Disable => commands::disable::run(cx),
+            Command::Preflight(args) => commands::preflight::run(cx, &args),
+            Command::Down(args) => commands::down::run(cx, &args),
+            Command::Render(args) => commands::render::run(cx, &args),
+            Command::Start(args) => commands::start::run(cx, &args),
+            Command::Token(command) => commands::token::run(cx, &command),
+            Command::Join(args) => commands::join::run(cx, &args),
+            Command::Phases => commands::phases::run(cx),
+            Command::Status(args) => commands::status::run(cx, &args),
+            Command::Dashboard(args) => commands::dashboard::run(cx, &args),
+            Command::Monitoring(args) => commands::monitoring::run(cx, &args),
+            Command::Certs(args) => commands::certs::run(cx, &args),
+            Command::Support(args) => commands::support::run(cx, &args),
+            Command::Drill(args) => commands::drill::run(cx, &args),
+            Command::Kubectl(args) => commands::kubectl::run(cx, &args),
+            Command::Kubeconfig(args) => commands::kubeconfig::run(cx, &args),
+            Command::Forward(args) => commands::forward::run(cx, &args),
+            Command::Admin(command) => commands::admin::run(cx, &command),
+            Command::Machine(command) => commands::machine::run(cx, command),
+            Command::Node(command) => commands::node::run(cx, command),
+            Command::Image(command) => commands::image::run(cx, command),
+            Command::Bundle(command) => commands::bundle::run(cx, command),
+            Command::Audit(args) => commands::audit::run(cx, &args),
+            Command::Config(command) => commands::config::run(cx, command),
             Command::Completions(args) => Ok(commands::completions::run(&args)),
             Command::Man(args) => commands::man::run(&args),
-            Command::Inside(command) => commands::inside::run(&cx, command),
+            Command::Inside(command) => commands::inside::run(cx, command),
         }
     }
 }

@@ -10,6 +10,7 @@ use kayak_core::backup::NotRestorable;
 use kayak_core::chain::{chain, messages};
 use kayak_core::cluster::ResolveError;
 use kayak_core::config::ConfigError;
+use kayak_core::disk::NoSpace;
 use kayak_core::plan::{Misnamed, NotLost, Violation};
 use kayak_engine::asset_dir::AssetDirError;
 use kayak_engine::drain::DrainError;
@@ -105,6 +106,9 @@ fn advise(error: &(dyn Error + Send + Sync + 'static)) -> (Kind, Vec<String>) {
     if error.is::<ConfigError>() {
         return (Kind::Usage, vec!["nothing was changed; fix the file and run the command again".into()]);
     }
+    if error.is::<NoSpace>() || matches!(error.downcast_ref(), Some(MembersError::NoSpace(_))) {
+        return (Kind::Usage, vec!["free space on that disk; nothing was changed".into()]);
+    }
     if let Some(advice) = crate::machines::advice(error) {
         return advice;
     }
@@ -192,7 +196,7 @@ fn advise(error: &(dyn Error + Send + Sync + 'static)) -> (Kind, Vec<String>) {
         return (
             Kind::Failed,
             vec![
-                "nothing was stopped; run the same command again to continue".into(),
+                "what is done stays; when the cause is gone, the command continues from here".into(),
                 "`kayak node ps NODE` and `kayak node logs NODE kubelet` show details".into(),
             ],
         );
@@ -204,6 +208,7 @@ fn advise(error: &(dyn Error + Send + Sync + 'static)) -> (Kind, Vec<String>) {
 fn reconcile(error: &ReconcileError) -> (Kind, Vec<String>) {
     let (kind, hint) = match error {
         ReconcileError::Observe(error) => return advise(error),
+        ReconcileError::NoSpace(error) => return advise(error),
         ReconcileError::Assets(error) => return advise(error),
         ReconcileError::Role(RoleError::Assets(error)) => return advise(error),
         ReconcileError::Role(RoleError::Api(error)) => return advise(error),

@@ -12,6 +12,7 @@ mod commands;
 mod configuration;
 mod context;
 mod dashboard;
+mod disks;
 mod error;
 mod etcd;
 mod help;

@@ -36,6 +36,7 @@ impl<'a> Session<'a> {
     pub fn begin(cx: &'a Context, cluster: &Cluster, args: &'a RunArgs) -> Result<Self, CommandError> {
         cx.choose(cluster.name(), Some(&cluster.config))?;
         cx.require_access()?;
+        crate::disks::release_reserves(cx, cluster);
         let check = || preflight::check(cx, cluster, &args.ignore_preflight);
         match cx.machines() {
             None => check()?,

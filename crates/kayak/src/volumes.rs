@@ -1,5 +1,6 @@
-//! Lists the data that a command is about to delete.
+//! Tells the user about volumes that a command deletes, or that a restore lacks.
 
+use kayak_engine::cluster::ClusterHandle;
 use kayak_engine::driver::NodeId;
 use kayak_engine::volumes;
 
@@ -32,4 +33,21 @@ pub fn print_deleted(cx: &Context, cluster: &str, is_chosen: impl Fn(&String) ->
     if let Err(error) = listed {
         report::note(&format!("this deletes all volumes, which cannot be listed: {}", error.line()));
     }
+}
+
+/// Gives claims that came back without their data an empty volume: their pods would never start.
+pub async fn create_missing(cluster: &ClusterHandle) -> Result<(), CommandError> {
+    for volume in volumes::claimed(cluster.client()).await? {
+        let (claim, node) = (&volume.claim, &volume.node);
+        if cluster.assets.cluster.nodes.iter().all(|own| own.name != *node) {
+            report::note(&format!(
+                "the volume of the claim `{claim}` is on the machine of `{node}`; if it is gone, delete the claim and its pod"
+            ));
+        } else if volume.create_if_missing(cluster).await? {
+            report::note(&format!(
+                "warning: the data of the claim `{claim}` are gone; it has an empty volume on `{node}`"
+            ));
+        }
+    }
+    Ok(())
 }

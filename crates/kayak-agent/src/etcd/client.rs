@@ -22,10 +22,11 @@ use self::api::alarm_request::AlarmAction;
 use self::api::cluster_client::ClusterClient;
 use self::api::maintenance_client::MaintenanceClient;
 use self::api::{
-    AlarmRequest, AlarmType, DefragmentRequest, MemberAddRequest, MemberListRequest, MemberPromoteRequest,
+    AlarmRequest, DefragmentRequest, MemberAddRequest, MemberListRequest, MemberPromoteRequest,
     MemberRemoveRequest, MoveLeaderRequest, SnapshotRequest, SnapshotResponse, StatusRequest,
 };
-pub(crate) use self::api::{KeyValue, Member, StatusResponse};
+pub(crate) use self::api::{AlarmType, KeyValue, Member, StatusResponse};
+use super::alarms::Alarm;
 use super::files::Controllers;
 use crate::http_client::HttpError;
 use crate::tls::{Identity, TlsClient};
@@ -161,14 +162,14 @@ impl Client {
         self.call_within(DEFRAGMENT_TIMEOUT, maintenance.defragment(DefragmentRequest {})).await.map(drop)
     }
 
-    /// Ends the alarm that the member `id` has reached its quota.
-    pub(super) async fn clear_space_alarm(&self, id: u64) -> Result<(), ClientError> {
-        let alarm = AlarmRequest {
-            action: AlarmAction::Deactivate.into(),
-            member_id: id,
-            alarm: AlarmType::Nospace.into(),
-        };
-        self.call(self.maintenance().alarm(alarm)).await.map(drop)
+    pub(super) async fn clear_alarm(&self, alarm: Alarm) -> Result<(), ClientError> {
+        self.change_alarm(AlarmAction::Deactivate, alarm).await
+    }
+
+    async fn change_alarm(&self, action: AlarmAction, alarm: Alarm) -> Result<(), ClientError> {
+        let request =
+            AlarmRequest { action: action.into(), member_id: alarm.member, alarm: alarm.kind.into() };
+        self.call(self.maintenance().alarm(request)).await.map(drop)
     }
 
     /// Returns the member's database in parts.
@@ -208,6 +209,10 @@ impl Client {
 
 #[cfg(test)]
 impl Client {
+    pub(super) async fn raise_alarm(&self, alarm: Alarm) {
+        self.change_alarm(AlarmAction::Activate, alarm).await.unwrap();
+    }
+
     /// Makes etcd write to its database, which it does ten times a second otherwise.
     pub(super) async fn commit(&self) {
         self.call(self.maintenance().hash(api::HashRequest {})).await.unwrap();

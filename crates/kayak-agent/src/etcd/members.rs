@@ -10,13 +10,15 @@ use aws_lc_rs::digest::{Context, SHA256};
 use fs_err as fs;
 use fs_err::os::unix::fs::OpenOptionsExt as _;
 use futures::future::join_all;
+use kayak_core::disk::{self, NoSpace};
 use kayak_core::paths::NODE_CONFIG;
 use serde::Serialize;
 use tokio::time::timeout;
 
 use super::client::StatusResponse;
-use super::{Client, ClientError, Credentials, LocalMember};
+use super::{Client, ClientError, Credentials, LocalMember, alarms, disk_notice};
 use crate::agent::{self, AgentError};
+use crate::disk::measure;
 use crate::files;
 
 /// A member that sends no part of a snapshot for this time has lost power.
@@ -30,6 +32,8 @@ pub enum MembersError {
     File(#[from] io::Error),
     #[error(transparent)]
     Config(#[from] AgentError),
+    #[error(transparent)]
+    NoSpace(#[from] NoSpace),
     #[error("no member of etcd is healthy: {0}")]
     NoneHealthy(String),
     #[error("not all members of etcd are healthy: {0}")]
@@ -116,6 +120,11 @@ impl Members {
         best.map(|member| (member.node, member.client)).ok_or(MembersError::NoneHealthy(reasons))
     }
 
+    /// Returns the bytes of a snapshot.
+    pub async fn snapshot_size(&self) -> Result<u64, MembersError> {
+        Ok(self.most_advanced().await?.1.status().await?.db_size.cast_unsigned())
+    }
+
     /// Streams a snapshot in the format of `etcdctl snapshot save`, and verifies its checksum.
     pub async fn snapshot(&self, mut write: impl FnMut(&[u8]) -> io::Result<()>) -> Result<(), MembersError> {
         let mut parts = self.most_advanced().await?.1.snapshot().await?;
@@ -132,6 +141,8 @@ impl Members {
 
     /// Saves a snapshot in a file that only root may read.
     pub async fn save_snapshot(&self, path: &Path) -> Result<(), MembersError> {
+        let need = (measure(path.parent().unwrap_or(path))?, self.snapshot_size().await?);
+        disk::require("save a snapshot of etcd", &[need])?;
         let partial = files::temporary_path(&path.with_file_name("snapshot"));
         let mut file =
             fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&partial)?;
@@ -168,6 +179,9 @@ impl Members {
             let Some(Healthy { node, client, status }) = members.iter().find(is_next) else {
                 return Ok(done);
             };
+            if let Some(refusal) = disk_notice::read(client, node).await? {
+                return Err(refusal.into());
+            }
             client.defragment().await?;
             let [bytes_before, bytes_after] =
                 [status.db_size, client.status().await?.db_size].map(i64::cast_unsigned);
@@ -201,8 +215,5 @@ impl Members {
 async fn status_with_quorum(client: &Client) -> Result<StatusResponse, ClientError> {
     client.read("health").await?;
     let status = client.status().await?;
-    match status.errors.iter().find(|error| error.contains("alarm:CORRUPT")) {
-        Some(alarm) => Err(ClientError::Call(alarm.clone())),
-        None => Ok(status),
-    }
+    alarms::corruption(&status).map_or(Ok(status), |reason| Err(ClientError::Call(reason)))
 }

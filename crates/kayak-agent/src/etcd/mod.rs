@@ -1,8 +1,10 @@
 //! The node's etcd member: how it joins a cluster, its status, and the maintenance of all members.
 
 mod adopt;
+mod alarms;
 mod client;
 mod conditions;
+mod disk_notice;
 mod files;
 pub(crate) mod join;
 mod maintenance;

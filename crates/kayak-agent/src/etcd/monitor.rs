@@ -11,10 +11,11 @@ use kayak_core::component::etcd::Order;
 use kayak_core::node::{EtcdClient, Member, MemberStatus};
 
 use super::client::{self, StatusResponse};
+use super::disk_notice::DiskNotice;
 use super::files::Controllers;
 use super::join::should_promote;
 use super::quota::{self, Quota};
-use super::{Client, Credentials, MemberFiles};
+use super::{Client, Credentials, MemberFiles, alarms};
 use crate::status::StatusStore;
 use crate::tls::Identity;
 
@@ -56,6 +57,7 @@ impl LocalMember {
         let mut last_report = LastReport::default();
         let mut learner_since = None;
         let mut quota = Quota::default();
+        let mut disk_notice = DiskNotice::default();
         loop {
             let status = match client.status().await {
                 Ok(status) => {
@@ -71,15 +73,23 @@ impl LocalMember {
                         self.promote(&status, since.elapsed()).await
                     } else {
                         learner_since = None;
-                        let id = status.id();
-                        let earlier = if quota::is_exceeded(&status) { self.earlier() } else { Vec::new() };
-                        if let Err(error) = quota.free_space(id, &status, &client, &earlier).await {
+                        if let Err(error) = alarms::clear_stale(&status, &client).await {
+                            tracing::warn!("failed to clear the alarms of etcd's former members: {error}");
+                        }
+                        if let Err(error) = quota.free_space(self, &status, &client).await {
                             tracing::warn!("failed to free space in etcd's database: {error}");
+                        }
+                        if let Err(error) = disk_notice.update(self, &status, &client).await {
+                            tracing::info!("failed to tell other members about the disk: {error}");
                         }
                         voter_status(&status, &client).await
                     }
                 }
-                Err(error) => MemberStatus { reason: Some(chain(&error)), ..MemberStatus::default() },
+                Err(error) => {
+                    // The member may return with the data of a backup.
+                    disk_notice = DiskNotice::default();
+                    MemberStatus { reason: Some(chain(&error)), ..MemberStatus::default() }
+                }
             };
             let interval = interval(&status);
             if last_report.is_outdated(&status, Instant::now()) {
@@ -87,13 +97,6 @@ impl LocalMember {
             }
             tokio::time::sleep(interval).await;
         }
-    }
-
-    /// Returns the members on controllers whose names come before this one's.
-    fn earlier(&self) -> Vec<Client> {
-        let controllers = self.files.controllers().unwrap_or_default();
-        let others = Client::others(&controllers, &self.node, &self.credentials).into_iter();
-        others.filter(|(name, _)| *name < self.node).map(|(_, client)| client).collect()
     }
 
     /// Removes what let this member begin a cluster, or go on alone: now there is one, and other members may join.
@@ -138,9 +141,8 @@ impl LocalMember {
 }
 
 pub(super) async fn voter_status(status: &StatusResponse, client: &Client) -> MemberStatus {
-    let is_corrupt = status.errors.iter().any(|error| error.contains("alarm:CORRUPT"));
-    let health = if is_corrupt {
-        Err("etcd has found that its members hold different data (alarm CORRUPT)".to_owned())
+    let health = if let Some(reason) = alarms::corruption(status) {
+        Err(reason)
     } else if quota::is_exceeded(status) {
         Err(quota::reason(status))
     } else {

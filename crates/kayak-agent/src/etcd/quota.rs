@@ -2,7 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use super::client::{Client, ClientError, StatusResponse};
+use futures::future::join_all;
+
+use super::client::{AlarmType, Client, StatusResponse};
+use super::{LocalMember, MembersError, alarms};
 
 /// An attempt reads and writes the whole database.
 const RETRY: Duration = Duration::from_mins(1);
@@ -16,7 +19,7 @@ pub(super) struct Quota {
 
 /// Whether a member has raised the alarm that its database is full. It concerns all members.
 pub(super) fn is_exceeded(status: &StatusResponse) -> bool {
-    status.errors.iter().any(|error| error.contains("alarm:NOSPACE"))
+    alarms::of_kind(status, AlarmType::Nospace).next().is_some()
 }
 
 /// Returns `None` if etcd does not report its quota.
@@ -36,33 +39,43 @@ pub(super) fn reason(status: &StatusResponse) -> String {
 
 impl Quota {
     /// If the database is full, drops the history of all objects, which is most of it, and defragments this member. Ends
-    /// the member's alarm if a tenth of the quota is free then.
+    /// the member's alarm if a tenth of the quota is free then, and those of members that are down: they cannot do it, and
+    /// raise theirs again if they return with a full database.
     ///
-    /// A member does not answer while it defragments. So it waits for the `earlier` ones, unless one of them is down.
+    /// A member does not answer while it defragments. So it waits for those with earlier names, unless one of them is down.
     pub(super) async fn free_space(
         &mut self,
-        id: u64,
+        member: &LocalMember,
         status: &StatusResponse,
         client: &Client,
-        earlier: &[Client],
-    ) -> Result<(), ClientError> {
+    ) -> Result<(), MembersError> {
         if !is_exceeded(status) {
             self.exceeded_since = None;
             return Ok(());
         }
         let since = *self.exceeded_since.get_or_insert_with(Instant::now);
         let is_too_early = self.last_attempt.is_some_and(|at| at.elapsed() < RETRY);
-        if is_too_early || since.elapsed() < RETRY && !are_free(earlier).await {
+        let others = Client::others(&member.files.controllers()?, &member.node, &member.credentials);
+        let earlier = others.iter().filter(|(name, _)| *name < member.node).map(|(_, client)| client.clone());
+        let earlier: Vec<_> = earlier.collect();
+        if is_too_early || since.elapsed() < RETRY && !are_free(&earlier).await {
             return Ok(());
         }
         self.last_attempt = Some(Instant::now());
         client.compact(status.revision()).await?;
+        member.require_space_to_defragment(&client.status().await?)?;
         client.defragment().await?;
         let after = client.status().await?;
         let (before, size) = (status.db_size, after.db_size);
         tracing::warn!(before, size, "defragmented etcd's database, which was full");
-        if is_free(&after) {
-            client.clear_space_alarm(id).await?;
+        if !is_free(&after) {
+            return Ok(());
+        }
+        let answers = join_all(others.iter().map(|(_, other)| other.status())).await;
+        let running: Vec<_> = answers.iter().flatten().map(StatusResponse::id).collect();
+        let cleared = alarms::of_kind(&after, AlarmType::Nospace).filter(|it| !running.contains(&it.member));
+        for alarm in cleared.collect::<Vec<_>>() {
+            client.clear_alarm(alarm).await?;
         }
         Ok(())
     }

@@ -106,7 +106,11 @@ impl MemberFiles {
         if size % SECTOR_SIZE != DIGEST_SIZE {
             command.arg("--skip-hash-check");
         }
-        run(&mut command)?;
+        if let Err(error) = run(&mut command) {
+            // The next attempt needs the space.
+            files::remove(&restored)?;
+            return Err(error);
+        }
         self.back_up_data()?;
         fs::rename(restored.join("member"), self.member())?;
         files::sync_directory(&self.data_dir)?;

@@ -123,6 +123,8 @@ fn kubelet_config(cluster: &Cluster, node: &Node) -> String {
             "nodefs.inodesFree": format!("{EVICTION_INODES}%"),
             "imagefs.available": format!("{EVICTION_BYTES}%"),
         },
+        // By default, pods return five minutes after there is space again.
+        "evictionPressureTransitionPeriod": "1m",
         "healthzBindAddress": "127.0.0.1",
         // Nodes have no iptables.
         "makeIPTablesUtilChains": false,

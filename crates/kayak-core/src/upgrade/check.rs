@@ -6,12 +6,12 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::{Change, Running, UNHEALTHY, joined};
+use crate::disk::{self, GIB};
 use crate::join::{minor, skew};
 use crate::names::{KUBE_APISERVER, KUBELET};
 use crate::object::list;
 use crate::preflight::{Finding, Findings};
 
-const GIB: u64 = 1 << 30;
 /// How many things one line lists.
 const LISTED: usize = 5;
 
@@ -42,7 +42,7 @@ impl DeprecatedApi {
     }
 }
 
-pub(super) fn findings(components: &[Change], running: &Running, nodes: usize) -> Vec<Finding> {
+pub(super) fn findings(components: &[Change], running: &Running) -> Vec<Finding> {
     let mut found = Findings::default();
     if !running.unhealthy.is_empty() {
         found.error(
@@ -58,14 +58,16 @@ pub(super) fn findings(components: &[Change], running: &Running, nodes: usize) -
         check_apis(&kubernetes.to, running, &mut found);
     }
     check_definitions(running, &mut found);
-    let needed = GIB * nodes as u64;
-    let disk = found.known("the free disk space", &running.disk);
-    if disk.is_some_and(|disk| disk.free < needed) && components.iter().any(Change::is_needed) {
+    let disks = found.known("the free disk space", &running.disks);
+    let needs: Vec<_> = disks.into_iter().flatten().map(|disk| (disk.clone(), GIB)).collect();
+    if let Err(refusal) = disk::require("load the new images", &needs)
+        && components.iter().any(Change::is_needed)
+    {
         found.error(
             "disk-full",
-            "the disk with the nodes' data is too full for the new images".into(),
+            refusal.to_string(),
             "each node keeps the images of both versions, which take up to 1 GiB",
-            format!("free {} GiB", needed / GIB),
+            "delete files on that disk, or images that you loaded: `kayak image remove`",
         );
     }
     found.sorted()
@@ -158,7 +160,11 @@ mod tests {
 
     use super::*;
     use crate::plan::Fact;
-    use crate::preflight::{Capacity, Severity};
+    use crate::preflight::Severity;
+
+    fn disks_of_three_nodes(available: u64) -> Fact<Vec<disk::Disk>> {
+        Fact::Known(vec![disk::Disk { capacity: 100 * GIB, available, ..disk::Disk::default() }; 3])
+    }
 
     fn running() -> Running {
         Running {
@@ -167,14 +173,14 @@ mod tests {
             deprecated_apis: Fact::Known(BTreeSet::new()),
             definitions: Fact::Known(Vec::new()),
             pods: Fact::Known(Vec::new()),
-            disk: Fact::Known(Capacity { total: 100 * GIB, free: 50 * GIB }),
+            disks: disks_of_three_nodes(50 * GIB),
             format: crate::format::FORMAT,
         }
     }
 
     fn names(from: &str, to: &str, running: &Running) -> Vec<std::borrow::Cow<'static, str>> {
         let change = |component| Change { component, from: [from.to_owned()].into(), to: to.into() };
-        let found = findings(&[change(KUBE_APISERVER), change(KUBELET)], running, 3);
+        let found = findings(&[change(KUBE_APISERVER), change(KUBELET)], running);
         found.into_iter().map(|finding| finding.name).collect()
     }
 
@@ -218,12 +224,12 @@ apiserver_request_total{group="policy"} 1"#;
         let running = Running {
             unhealthy: vec!["etcd on `controller-0` is a voting member: it does not answer".into()],
             definitions: Fact::Known(vec![definition]),
-            disk: Fact::Known(Capacity { total: 100 * GIB, free: GIB }),
+            disks: disks_of_three_nodes(3 * GIB),
             ..running()
         };
         assert_eq!(names("v1", "v2", &running), [UNHEALTHY, "disk-full", "stored-version-old"]);
-        let unknown = Running { disk: Fact::Unknown("no answer".into()), ..running };
-        let found = findings(&[], &unknown, 1);
+        let unknown = Running { disks: Fact::Unknown("no answer".into()), ..running };
+        let found = findings(&[], &unknown);
         assert_eq!(found.last().unwrap().severity, Severity::Unknown);
     }
 }

@@ -11,11 +11,12 @@ use async_trait::async_trait;
 use camino::{Utf8Path, Utf8PathBuf};
 use ipnet::IpNet;
 use kayak_core::cluster::{Cluster, HostNetwork, MachineFacts};
+use kayak_core::disk::Disk;
 use kayak_core::firewall::Exposure;
 use kayak_core::format::UPDATABLE_AGENT;
 use kayak_core::paths::BINARY;
 use kayak_core::plan::{ContainerState, Update};
-use kayak_core::preflight::{Capacity, Finding};
+use kayak_core::preflight::Finding;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -54,8 +55,9 @@ pub trait Driver: fmt::Debug + Send + Sync {
     /// Checks whether a cluster can run on the machine. Returns all findings, worst first.
     async fn preflight(&self, cluster: &Cluster) -> Result<Vec<Finding>, DriverError>;
 
-    /// Returns the size and the free bytes of the fullest disk with data of nodes.
-    async fn disk(&self) -> Result<Capacity, DriverError>;
+    /// Measures the disk of a directory on a node's machine, by default that with the node's persistent directories. The
+    /// node need not exist.
+    async fn disk(&self, node: &NodeId, directory: Option<&Utf8Path>) -> Result<Disk, DriverError>;
 
     /// Prepares the bundle's images for nodes that are created from now on. Without a bundle, nodes start with the
     /// images that they have.

@@ -24,6 +24,7 @@ use super::problems::{self, Evidence};
 use super::workloads::{self, Workloads};
 use crate::api;
 use crate::cluster::ClusterHandle;
+use crate::disks::{self, DiskReport};
 use crate::driver::{Driver, NetworkReport, NodeId};
 
 const STATE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -38,6 +39,7 @@ pub(super) struct Answers {
     pub(super) api: ApiAnswer,
     pub(super) network: Fact<NetworkReport>,
     pub(super) certificates: Certificates,
+    pub(super) disks: Vec<DiskReport>,
     pub(super) seconds: f64,
 }
 
@@ -122,9 +124,15 @@ pub(super) async fn all(cluster: &ClusterHandle, objects: &[Object]) -> Answers 
         }
     };
     let network = network::ask(&cluster.driver, cluster.assets.cluster.name());
-    let (nodes, api, network, certificates) =
-        tokio::join!(looks.buffered(PARALLEL_NODES).collect(), api, network, certificates::look(cluster));
-    Answers { nodes, api, network, certificates, seconds: 0.0 }
+    let disks = disks::of_cluster(cluster.driver.as_ref(), &cluster.assets.cluster);
+    let (nodes, api, network, certificates, disks) = tokio::join!(
+        looks.buffered(PARALLEL_NODES).collect(),
+        api,
+        network,
+        certificates::look(cluster),
+        disks
+    );
+    Answers { nodes, api, network, certificates, disks, seconds: 0.0 }
 }
 
 pub(super) async fn state(driver: &Arc<dyn Driver>, node: NodeId) -> Fact<ContainerState> {
@@ -276,6 +284,7 @@ pub(super) mod tests {
             },
             network: Fact::Known(NetworkReport { is_isolated: true, faults: Vec::new() }),
             certificates: Certificates::new(),
+            disks: Vec::new(),
             seconds: 0.0,
         }
     }

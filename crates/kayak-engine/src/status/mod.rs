@@ -39,6 +39,7 @@ use std::time::Instant;
 use k8s_openapi::jiff::Timestamp;
 use kayak_core::assets::AssetsError;
 use kayak_core::cluster::Cluster;
+use kayak_core::disk::Level;
 use kayak_core::object::Object;
 use kayak_core::plan::ContainerState;
 use serde::Serialize;
@@ -47,6 +48,7 @@ use time::OffsetDateTime;
 use crate::check;
 use crate::cluster::ClusterHandle;
 use crate::diagnose;
+use crate::disks::DiskReport;
 use ask::{Answers, ApiAnswer};
 pub(crate) use ask::{TIMEOUT, list, within};
 pub(crate) use problems::{PROBE, serves, write};
@@ -70,6 +72,8 @@ pub struct Report {
     pub checks: Vec<CheckReport>,
     /// Sorted by expiry.
     pub certificates: Vec<CertificateReport>,
+    /// The disks with nodes, volumes and backups.
+    pub disks: Vec<DiskReport>,
     /// How long collecting the report took.
     pub seconds: f64,
 }
@@ -81,9 +85,15 @@ impl Report {
         Self {
             etcd: self.etcd.settled(),
             applications: self.applications.settled(),
+            disks: self.disks.iter().map(room::settled).collect(),
             seconds: 0.0,
             ..self.clone()
         }
+    }
+
+    /// Whether the nodes' disk is full. Most other failures follow from that, and no command repairs them.
+    pub fn has_full_disk(&self) -> bool {
+        self.disks.iter().any(|it| it.has_nodes && it.level == Level::Full)
     }
 
     fn of(cluster: &Cluster, objects: &[Object], answers: &Answers, now: OffsetDateTime) -> Self {
@@ -96,10 +106,9 @@ impl Report {
         let joined = nodes::joined(cluster, answers);
         let certificates = certificates::report(&answers.certificates, now);
         let timestamp = Timestamp::from_second(now.unix_timestamp()).unwrap_or_default();
-        let mut problems = network::find(cluster, answers);
-        problems.extend(
-            answers.api().into_iter().flat_map(|api| find_problems(cluster, answers, api, timestamp)),
-        );
+        let mut problems: Vec<_> = room::full_disks(&answers.disks).collect();
+        problems.extend(network::find(cluster, answers));
+        problems.extend(answers.api().iter().flat_map(|api| find_problems(cluster, answers, api, timestamp)));
         let runs =
             |node: &NodeReport| node.state == Some(ContainerState::Running) && node.troubles.is_empty();
         Self {
@@ -122,6 +131,7 @@ impl Report {
             problems,
             checks,
             certificates,
+            disks: answers.disks.clone(),
             seconds: answers.seconds,
         }
     }

@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::jiff::Timestamp;
 use kayak_core::cause;
+use kayak_core::disk::{Disk, Level};
 use kayak_core::fix::Fix;
 use kayak_core::object::MANAGED_BY;
 use serde_json::Value;
 
 use super::ask::ApiAnswer;
 use super::problems::{Problem, items, names, pod_name, text};
+use crate::disks::DiskReport;
 
 /// Seconds before a pending pod counts as a problem: the scheduler and new nodes need some time.
 const SCHEDULING: i64 = 30;
@@ -21,6 +23,27 @@ pub(super) fn find(api: &ApiAnswer, now: Timestamp) -> Vec<Problem> {
     found.extend(unschedulable(api, now));
     found.extend(not_admitted(api));
     found
+}
+
+pub(super) fn full_disks(disks: &[DiskReport]) -> impl Iterator<Item = Problem> {
+    disks.iter().filter(|it| it.level == Level::Full).map(|DiskReport { disk, .. }| {
+        Problem::new(format!(
+            "the disk is full: {disk}; delete files there, or claims that you do not need, and the cluster recovers by itself"
+        ))
+    })
+}
+
+pub(super) fn low_disks(disks: &[DiskReport]) -> impl Iterator<Item = String> {
+    disks
+        .iter()
+        .filter(|it| it.level == Level::Low)
+        .map(|it| format!("running short of disk space: {}", it.disk))
+}
+
+/// Rounds what changes with every write.
+pub(super) fn settled(report: &DiskReport) -> DiskReport {
+    let available = report.disk.available - report.disk.available % 1_000_000_000;
+    DiskReport { disk: Disk { available, available_inodes: None, ..report.disk.clone() }, ..report.clone() }
 }
 
 /// Finds nodes that are short of memory, disk or process ids.
@@ -138,6 +161,21 @@ mod tests {
         ];
         let expected = expected.map(|what| (what.to_owned(), None));
         assert_eq!(found(&[("a", pressure("True")), ("b", pressure("False"))], pods), expected);
+    }
+
+    #[test]
+    fn disk_is_a_warning_before_it_is_a_problem() {
+        let found = |available: u64| {
+            let disk = Disk { path: "/data".into(), capacity: 5_000_000_000, available, ..Disk::default() };
+            let disks = [DiskReport { level: disk.level(), disk, has_nodes: true }];
+            (low_disks(&disks).collect::<Vec<_>>(), full_disks(&disks).count())
+        };
+        assert_eq!(found(1_000_000_000), (vec![], 0));
+        assert_eq!(
+            found(400_000_000),
+            (vec!["running short of disk space: `/data` has 400 MB of 5.0 GB free".into()], 0)
+        );
+        assert_eq!(found(0), (vec![], 1));
     }
 
     #[test]

@@ -104,6 +104,8 @@ impl<'a> Watched<'a> {
                 self.apply(update?);
             } else {
                 self.answers.certificates = certificates::look(self.cluster).await;
+                let ClusterHandle { driver, assets, .. } = self.cluster;
+                self.answers.disks = crate::disks::of_cluster(driver.as_ref(), &assets.cluster).await;
                 self.certificates_due = Instant::now() + CERTIFICATE_INTERVAL;
             }
             let end = Instant::now() + DEBOUNCE;

@@ -8,9 +8,10 @@ use std::time::Instant;
 use async_trait::async_trait;
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_core::cluster::{Cluster, MachineFacts};
+use kayak_core::disk::{Disk, GIB};
 use kayak_core::paths::{BINARY, BINARY_DIR};
 use kayak_core::plan::ContainerState;
-use kayak_core::preflight::{Capacity, Finding};
+use kayak_core::preflight::Finding;
 use kayak_engine::driver::{
     Cause, ClusterSpec, Comparison, Driver, DriverError, ExecIo, NetworkReport, NodeFile, NodeId, NodeSpec,
     PERSISTENT,
@@ -49,8 +50,8 @@ impl Driver for SimDriver {
         panic!("reconciling needs no preflight checks")
     }
 
-    async fn disk(&self) -> Result<Capacity, DriverError> {
-        panic!("reconciling does not inspect the disk")
+    async fn disk(&self, _: &NodeId, _: Option<&Utf8Path>) -> Result<Disk, DriverError> {
+        Ok(Disk { capacity: 100 * GIB, available: 50 * GIB, ..Disk::default() })
     }
 
     async fn prepare_images(&self) -> Result<(), DriverError> {

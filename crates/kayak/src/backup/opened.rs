@@ -1,5 +1,6 @@
 //! A backup that is decrypted into a private directory.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 use camino::{Utf8Path, Utf8PathBuf};
@@ -10,12 +11,16 @@ use kayak_bundle::Bundle;
 use kayak_core::backup::{Index, Manifest};
 use kayak_core::pki::{KeyStore, Secret};
 use kayak_engine::asset_dir;
+use kayak_engine::disks::ETCD_LOGS;
 use kayak_engine::sandbox::{SNAPSHOT, Sandbox};
 
 use super::{KEYS, S3Args, VOLUMES, ask_passphrase, read_secret};
 use crate::context::{Context, images};
+use crate::disks;
 use crate::error::CommandError;
 use crate::report::Progress;
+
+const PURPOSE: &str = "unpack the backup";
 
 #[derive(clap::Args)]
 pub struct SourceArgs {
@@ -50,15 +55,24 @@ impl SourceArgs {
         let sandbox = Sandbox::new(&scratch(cx)?)?;
         let (store, progress) = (self.s3.store(cx, &self.backup)?, Progress::new(cx.output));
         progress.now("find the backup");
-        let (location, file) = store.open(sandbox.directory()).await?;
+        let download = async { Ok(store.open(sandbox.directory()).await?) };
+        let (location, file) = disks::writing(PURPOSE, &cx.dirs.cache, 0, download).await?;
+        disks::require(PURPOSE, &cx.dirs.cache, if with_volumes { file.metadata()?.len() } else { 0 })?;
         let backup = Encrypted::new(file)?;
         let secret = progress.hidden(|| self.secret(backup.has_passphrase()))?;
 
         // Not beside the programs of the sandbox, which a forged backup could replace.
         let files = sandbox.directory().join("backup");
-        let unpacked =
-            async { unpack(backup, &secret, &files, |path| with_volumes || !path.starts_with(VOLUMES)) };
+        let refusal = OnceCell::new();
+        let is_wanted = |path: &Utf8Path| {
+            if let Err(error) = disks::require_more(PURPOSE, &cx.dirs.cache) {
+                refusal.get_or_init(|| error);
+            }
+            refusal.get().is_none() && (with_volumes || !path.starts_with(VOLUMES))
+        };
+        let unpacked = async { unpack(backup, &secret, &files, is_wanted) };
         let manifest = progress.step("decrypt and check the backup", unpacked).await?;
+        refusal.into_inner().map_or(Ok(()), Err)?;
         progress.finish();
         let keys = asset_dir::read_keys(&files.join(KEYS))?;
         if !keys.has_roots() {
@@ -81,6 +95,8 @@ impl SourceArgs {
 impl Opened {
     /// Starts etcd on the snapshot, and lists the objects.
     pub async fn index(&mut self, bundle: &Bundle) -> Result<Index, CommandError> {
+        let snapshot = self.sandbox.directory().join(SNAPSHOT);
+        disks::require(PURPOSE, self.sandbox.directory(), fs::metadata(snapshot)?.len() + ETCD_LOGS)?;
         let socket = self.sandbox.start_etcd(bundle, &images(None)?.etcd).await?;
         Ok(Client::without_tls(&format!("unix://{socket}"))?.index().await?)
     }

@@ -16,7 +16,8 @@ use kayak_core::shared_secrets::PKI;
 use kayak_core::{duration, format};
 use kayak_engine::asset_dir;
 
-use super::{Backup, record};
+use super::{Backup, PURPOSE, draft_directory, record};
+use crate::disks;
 use crate::error::CommandError;
 
 /// The longest time that a controller gives the one before it, in seconds.
@@ -53,7 +54,10 @@ pub async fn run() -> Result<i64, CommandError> {
     }
     if left <= 0 {
         let draft = store.begin(&backup.name, "/var".into()).await?;
-        let writer = backup.write(draft, &Recipients::public_keys(&settings.recipients)?, &members).await?;
+        let recipients = Recipients::public_keys(&settings.recipients)?;
+        let directory = draft_directory(&store, &backup.name, "/var".into());
+        let write = backup.write(draft, &recipients, &members);
+        let writer = disks::writing(PURPOSE, &directory, members.snapshot_size().await?, write).await?;
         let mut stored = store.commit(writer.finish()?, &backup.name).await?;
         if let Some(directory) = &settings.directory {
             stored.location = directory.join(backup.name.to_string()).into();

@@ -10,8 +10,11 @@ use kayak_engine::images::{self, Images, Source, docker};
 use serde::Serialize;
 
 use crate::context::{Context, block_on};
+use crate::disks;
 use crate::error::CommandError;
 use crate::report::{self, Output, Progress};
+
+const PURPOSE: &str = "load the images";
 
 #[derive(clap::Subcommand)]
 pub enum ImageCommand {
@@ -75,7 +78,9 @@ fn load(cx: &Context, cluster: &str, args: LoadArgs) -> Result<(), CommandError>
     let source = source.ok_or_else(|| CommandError::usage("there is no image to load"))?;
     let progress = Progress::new(cx.output);
     let loaded = block_on(async {
-        let images = Images::read(source, name.as_deref(), &cx.dirs.cluster(cluster)).await?;
+        let scratch = cx.dirs.cluster(cluster);
+        let read = async { Ok(Images::read(source, name.as_deref(), &scratch).await?) };
+        let images = disks::writing(PURPOSE, &scratch, 0, read).await?;
         load_into_nodes(cx, cluster, &images).await
     })?;
     progress.finish();
@@ -97,7 +102,12 @@ async fn load_into_nodes(cx: &Context, cluster: &str, images: &Images) -> Result
     // Nodes of a machine that joined are workers until a controller's label makes them controllers.
     let has_joined = asset_dir::read(&cx.dirs.assets(cluster))?.cluster.joined.is_some();
     let mut loaded = Loaded { images: Vec::new(), nodes: Vec::new(), served: !has_joined };
-    for node in running(driver.as_ref(), cluster).await? {
+    let (nodes, mut needs) = (running(driver.as_ref(), cluster).await?, Vec::new());
+    for node in &nodes {
+        needs.push((driver.disk(node, None).await?, images.size_in_node()?));
+    }
+    kayak_core::disk::require(PURPOSE, &needs)?;
+    for node in nodes {
         loaded.images = images.load(driver.as_ref(), &node).await?;
         loaded.served = loaded.served || driver.get(&node, ACTING_FILE.into()).await?.is_some();
         loaded.nodes.push(node.name);

@@ -23,5 +23,9 @@ pub fn run(cx: &Context, args: &KubectlArgs) -> Result<ExitCode, CommandError> {
     if cx.machines().is_none_or(|machines| !machines.has_open_connection()) {
         cx.require_running(&name)?;
     }
+    // kubectl replaces this process, and only says that the API does not answer. Other machines would be too slow to ask.
+    if cx.machines().is_none() {
+        crate::disks::full(cx).iter().for_each(|full| crate::report::note(&format!("warning: {full}")));
+    }
     Ok(cx.hand_over(kubectl::command(cx, &name, &args.arguments)?).map_err(KubectlError::Run)?)
 }

@@ -182,6 +182,9 @@ pub fn run(cx: &Context, args: &RecoverArgs) -> Result<ExitCode, CommandError> {
     if !args.temporary {
         let code = session.bring_up(rendering, &named, None)?;
         block_on(forget_remote(cx, &name, &args.lost, &former))?;
+        if args.etcd_data.is_some() && args.run.until.is_none() {
+            block_on(async { crate::volumes::create_missing(&cx.open(&name).await?).await })?;
+        }
         return Ok(code);
     }
     if session.reconcile(rendering, &named, None)? && cx.output == Output::Text {

@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use kayak_agent::etcd::Members;
+use kayak_agent::volumes::NOT_RESTORED;
 use kayak_core::access;
 use kayak_core::backup::{Changes, Index, Origin};
 use kayak_core::cluster::Cluster;
@@ -11,7 +12,7 @@ use kayak_core::plan::{EtcdData, Named, Recover};
 use kayak_engine::cluster::ClusterHandle;
 use kayak_engine::reconcile::decide;
 use kayak_engine::sandbox::SNAPSHOT;
-use kayak_engine::{asset_dir, keystore, members, remote, volumes};
+use kayak_engine::{asset_dir, keystore, members, remote, status, volumes};
 use serde_json::json;
 use time::OffsetDateTime;
 
@@ -109,12 +110,29 @@ pub fn run(cx: &Context, args: &RestoreArgs) -> Result<ExitCode, CommandError> {
     })?;
     let cluster = rendering.assets.cluster.clone();
     let code = session.bring_up(rendering, &named, None)?;
-    for from in backup.volumes.keys().filter(|from| successor(&cluster, from) != *from) {
-        block_on(async {
-            Ok(volumes::move_to(cx.open(name).await?.client(), from, successor(&cluster, from)).await?)
-        })?;
+    if args.run.until.is_none() {
+        block_on(finish_volumes(cx, &cluster, &backup))?;
     }
     Ok(code)
+}
+
+/// Gives every restored claim a volume on an existing node.
+async fn finish_volumes(cx: &Context, cluster: &Cluster, backup: &Opened) -> Result<(), CommandError> {
+    let handle = cx.open(cluster.name()).await?;
+    for from in backup.manifest.origin.nodes.iter().filter(|from| successor(cluster, from) != *from) {
+        volumes::move_to(handle.client(), from, successor(cluster, from)).await?;
+    }
+    // An empty volume must not take the place of one that the backup has.
+    let nodes = if backup.volumes.is_empty() { Vec::new() } else { status::report(&handle).await?.nodes };
+    for node in nodes {
+        if let Some(trouble) = node.troubles.iter().find(|trouble| trouble.starts_with(NOT_RESTORED)) {
+            return Err(CommandError::failed(format!(
+                "only the objects are restored on `{}`: {trouble}",
+                node.name
+            )));
+        }
+    }
+    crate::volumes::create_missing(&handle).await
 }
 
 /// Returns the given configuration, else that of the existing cluster, else the backup's.
@@ -260,6 +278,7 @@ fn print_changes(
     }
     if volumes.is_empty() {
         report::data("no volumes are restored; backups that have them are named `…_volumes.age`");
+        report::data("claims keep their present volumes, and get empty ones where those are gone");
     }
     for node in volumes {
         report::data(&format!("the volumes of `{node}` are replaced"));

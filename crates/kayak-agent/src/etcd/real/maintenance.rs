@@ -1,6 +1,8 @@
 use k8s_openapi::jiff::Timestamp;
 
 use super::*;
+use crate::etcd::alarms::Alarm;
+use crate::etcd::client::AlarmType;
 use crate::etcd::maintenance::Maintenance;
 use crate::etcd::{MembersError, conditions};
 
@@ -25,6 +27,59 @@ async fn full_database_is_freed_of_history() {
     node.wait(|member| member.reason.as_ref().is_some_and(|reason| reason.contains("read-only"))).await;
     timeout(TIMEOUT, node.wait(|member| member.healthy)).await.unwrap();
     client.put("key", vec![0; 1 << 20]).await.unwrap();
+}
+
+/// The restored member has another id than the one that raised the alarm.
+#[tokio::test]
+#[ignore = "needs a built bundle"]
+async fn snapshot_of_a_full_database_accepts_writes_with_a_larger_quota() {
+    let root = tempfile::tempdir().unwrap();
+    let mut nodes = nodes(root.path(), 1);
+    let node = &mut nodes[0];
+    node.options.command.push("--quota-backend-bytes=8000000".into());
+    fs::write(&node.options.files.bootstrap, "").unwrap();
+    node.start();
+    let former = node.wait(|member| member.healthy).await.id;
+    let mut writes = 0;
+    while node.client().put(format!("key-{writes}"), vec![0; 1 << 20]).await.is_ok() {
+        node.client().commit().await;
+        writes += 1;
+        assert!(writes < 100, "the quota does not work");
+    }
+    node.wait(|member| member.reason.as_ref().is_some_and(|reason| reason.contains("read-only"))).await;
+    node.member().with_others().unwrap().save_snapshot(&node.options.files.snapshot).await.unwrap();
+    node.kill().await;
+
+    node.options.command.pop();
+    node.order(Order::Restore);
+    start_alone(node).await;
+    assert_ne!(node.wait(|member| member.healthy).await.id, former);
+    node.client().put("key", "value").await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "needs a built bundle"]
+async fn corruption_alarm_ends_with_its_member_only() {
+    let root = tempfile::tempdir().unwrap();
+    let mut nodes = nodes(root.path(), 1);
+    let node = &mut nodes[0];
+    fs::write(&node.options.files.bootstrap, "").unwrap();
+    node.start();
+    node.wait(|member| member.healthy).await;
+    let client = node.client();
+    let alarm = |member| Alarm { member, kind: AlarmType::Corrupt };
+    let own = alarm(client.status().await.unwrap().id());
+    client.raise_alarm(own).await;
+    client.raise_alarm(alarm(7)).await;
+    let cleared = async {
+        while client.status().await.unwrap().errors.len() > 1 {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    timeout(TIMEOUT, cleared).await.unwrap();
+    assert!(client.put("key", "value").await.is_err());
+    client.clear_alarm(own).await.unwrap();
+    client.put("key", "value").await.unwrap();
 }
 
 #[tokio::test]

@@ -32,8 +32,9 @@ use futures::future::try_join_all;
 use kayak_bundle::Bundle;
 use kayak_core::chain::chain;
 use kayak_core::cluster::{Cluster, MachineFacts};
+use kayak_core::disk::Disk;
 use kayak_core::plan::ContainerState;
-use kayak_core::preflight::{Capacity, Finding, findings};
+use kayak_core::preflight::{Finding, findings};
 use rustix::process::Signal;
 use tokio::sync::{Mutex, OnceCell};
 
@@ -179,10 +180,12 @@ impl Driver for Local {
         Ok(findings(cluster, &look_at_machine(cluster, &Dirs { cache, state }).await))
     }
 
-    async fn disk(&self) -> Result<Capacity, DriverError> {
-        let found = rustix::fs::statvfs(self.paths.state.as_std_path());
-        let found = found.map_err(failed("inspect the disk of", self.paths.state.as_str()))?;
-        Ok(Capacity { total: found.f_blocks * found.f_frsize, free: found.f_bavail * found.f_frsize })
+    async fn disk(&self, _: &NodeId, directory: Option<&Utf8Path>) -> Result<Disk, DriverError> {
+        let directory = directory.unwrap_or(&self.paths.state).to_owned();
+        let failure = failed("inspect the disk of", directory.as_str());
+        // A network file system may hang.
+        let measured = tokio::task::spawn_blocking(move || crate::disks::measure(&directory)).await;
+        measured.map_err(std::io::Error::other).flatten().map_err(failure)
     }
 
     async fn prepare_images(&self) -> Result<(), DriverError> {

@@ -31,8 +31,9 @@ use kayak_bundle::Bundle;
 use kayak_core::chain::chain;
 use kayak_core::cluster::{Cluster, MachineFacts, Placement};
 use kayak_core::config::Config;
+use kayak_core::disk::Disk;
 use kayak_core::plan::ContainerState;
-use kayak_core::preflight::{CLUSTER_ALIVE, Capacity, Finding, not_seen};
+use kayak_core::preflight::{CLUSTER_ALIVE, Finding, not_seen};
 use serde::de::DeserializeOwned;
 
 use self::connection::Connection;
@@ -232,13 +233,10 @@ impl Driver for Machines {
         Ok(found)
     }
 
-    async fn disk(&self) -> Result<Capacity, DriverError> {
-        let ask = async |it: &Machine| {
-            it.connection.ask(&Request::Disk).await.map_err(failed("inspect machine", it.name()))
-        };
-        let disks: Vec<Capacity> = try_join_all(self.present().map(ask).collect::<Vec<_>>()).await?;
-        let fullest = disks.into_iter().min_by_key(|disk| disk.free);
-        fullest.ok_or_else(|| DriverError::new("inspect the disks", "there is no machine"))
+    async fn disk(&self, node: &NodeId, directory: Option<&Utf8Path>) -> Result<Disk, DriverError> {
+        let request = Request::Disk(node.clone(), directory.map(Utf8Path::to_owned));
+        let disk = self.ask("inspect the disk of node", node, request).await?;
+        Ok(Disk { machine: self.machine_of(&node.name).ok().map(|machine| machine.name().into()), ..disk })
     }
 
     /// Each machine prepares them when it creates a node.

@@ -32,7 +32,7 @@ const LARGEST: u32 = 256 << 20;
 pub(super) enum Request {
     Facts,
     Preflight(Box<Cluster>),
-    Disk,
+    Disk(NodeId, Option<Utf8PathBuf>),
     Images(NodeId),
     LoadImages(NodeId),
     Prepare(ClusterSpec),

@@ -120,7 +120,7 @@ impl<H: Host> Server<H> {
         match request {
             Request::Facts => json(driver.facts().await?),
             Request::Preflight(cluster) => json(driver.preflight(&cluster).await?),
-            Request::Disk => json(driver.disk().await?),
+            Request::Disk(node, directory) => json(driver.disk(&node, directory.as_deref()).await?),
             Request::Images(node) => json(driver.images(&node).await?),
             Request::LoadImages(node) => json(driver.load_images(&node).await?),
             Request::Prepare(spec) => json(driver.prepare(&spec).await?),

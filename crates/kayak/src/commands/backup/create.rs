@@ -1,5 +1,5 @@
-use camino::Utf8PathBuf;
-use kayak_agent::volumes::pack_command;
+use camino::{Utf8Path, Utf8PathBuf};
+use kayak_agent::volumes::{pack_command, size_command};
 use kayak_backup::{Draft, Kind, Recipients, Writer};
 use kayak_core::backup::Origin;
 use kayak_core::cluster::Cluster;
@@ -8,13 +8,13 @@ use kayak_engine::asset_dir;
 use kayak_engine::driver::{ExecIo, NodeId};
 use tokio::io::AsyncReadExt as _;
 
-use crate::backup::{Backup, S3Args, VOLUMES, new_passphrase, record};
+use crate::backup::{Backup, PURPOSE, S3Args, VOLUMES, draft_directory, new_passphrase, record};
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::etcd;
 use crate::report::{self, Progress};
 use crate::session::{require_own, running_cluster};
 use crate::status_text::megabytes;
+use crate::{disks, etcd};
 
 const BUFFER: usize = 64 << 10;
 
@@ -71,11 +71,16 @@ pub fn run(cx: &Context, args: &CreateArgs) -> Result<(), CommandError> {
     block_on(async {
         let (members, progress) = (etcd::members(cx, &name).await?, Progress::new(cx.output));
         let draft = store.begin(&backup.name, &cx.dirs.cluster(&name)).await?;
-        let mut writer =
-            progress.step("save objects and keys", backup.write(draft, &recipients, &members)).await?;
-        if args.with_volumes {
-            progress.step("save volumes", add_volumes(cx, &cluster, &mut writer)).await?;
-        }
+        let directory = draft_directory(&store, &backup.name, &cx.dirs.cluster(&name));
+        let writer = disks::writing(PURPOSE, &directory, members.snapshot_size().await?, async {
+            let mut writer =
+                progress.step("save objects and keys", backup.write(draft, &recipients, &members)).await?;
+            if args.with_volumes {
+                progress.step("save volumes", add_volumes(cx, &cluster, &directory, &mut writer)).await?;
+            }
+            Ok(writer)
+        })
+        .await?;
         let stored =
             progress.step("store and read back", store.commit(writer.finish()?, &backup.name)).await?;
         record(&members, &stored).await;
@@ -93,8 +98,13 @@ pub fn run(cx: &Context, args: &CreateArgs) -> Result<(), CommandError> {
 async fn add_volumes(
     cx: &Context,
     cluster: &Cluster,
+    directory: &Utf8Path,
     writer: &mut Writer<Draft>,
 ) -> Result<(), CommandError> {
+    // How well they compress is unknown, so this refuses nothing.
+    if let Err(error) = disks::require(PURPOSE, directory, size_of_volumes(cx, cluster).await?) {
+        tracing::warn!("unless the volumes compress well, there is {}", error.line());
+    }
     let mut bytes = 0;
     for node in &cluster.nodes {
         bytes += add_volumes_of(cx, &NodeId::new(cluster.name(), &node.name), writer).await?;
@@ -106,6 +116,16 @@ async fn add_volumes(
         tracing::warn!("volumes of machines that joined are not in the backup");
     }
     Ok(())
+}
+
+async fn size_of_volumes(cx: &Context, cluster: &Cluster) -> Result<u64, CommandError> {
+    let mut bytes = 0;
+    for node in &cluster.nodes {
+        let output = cx.driver().output(&NodeId::new(cluster.name(), &node.name), &size_command()).await?;
+        let printed = String::from_utf8_lossy(&output.stdout);
+        bytes += printed.split('\t').next().and_then(|size| size.parse().ok()).unwrap_or(0);
+    }
+    Ok(bytes)
 }
 
 /// Returns the size of the node's archive.

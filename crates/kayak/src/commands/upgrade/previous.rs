@@ -80,14 +80,20 @@ impl Previous {
         let own = fs::read(std::env::current_exe()?)?;
         let to = format!("{} {kubernetes}", digest(&own));
         if !self.record().is_some_and(|record| !record.finished || record.to == to) {
-            self.save(cx, to)?;
+            let saved = self.save(cx, to);
+            remove(&self.partial())?;
+            saved?;
         }
         self.replace_programs(&own).map(drop)
     }
 
+    /// Where [`Self::save`] writes.
+    fn partial(&self) -> Utf8PathBuf {
+        self.directory.with_extension("partial")
+    }
+
     fn save(&self, cx: &Context, to: String) -> Result<(), CommandError> {
-        let partial =
-            Self { directory: self.directory.with_extension("partial"), ..Self::of(cx, &self.cluster) };
+        let partial = Self { directory: self.partial(), ..Self::of(cx, &self.cluster) };
         remove(&partial.directory)?;
         std::fs::DirBuilder::new().mode(0o700).create(&partial.directory)?;
         let assets = asset_dir::read(&cx.dirs.assets(&self.cluster))?;
