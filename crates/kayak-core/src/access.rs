@@ -158,8 +158,14 @@ fn node_object(cluster: &Cluster, node: &Node) -> Object {
     if let Some(machine) = cluster.machine_of(&node.name) {
         labels[MACHINE_LABEL] = json!(machine.name);
     }
-    let is_tainted = node.role == Role::Controller && cluster.has_workers();
-    let taint = is_tainted.then(|| json!({ "key": CONTROLLER_LABEL, "effect": "NoSchedule" }));
+    let effect = if cluster.config.controllers_run_pods {
+        // `NoSchedule` would strand the pods whose volumes are from the time before the first worker.
+        cluster.has_workers().then_some("PreferNoSchedule")
+    } else {
+        Some("NoSchedule")
+    };
+    let taint = effect.filter(|_| node.role == Role::Controller);
+    let taint = taint.map(|effect| json!({ "key": CONTROLLER_LABEL, "effect": effect }));
     with_settings(cluster, &node.name, labels, taint)
 }
 

@@ -203,7 +203,6 @@ impl Cluster {
         self.nodes.len() > 1 || self.config.join
     }
 
-    /// Whether controllers are tainted, because workers run the users' pods.
     pub fn has_workers(&self) -> bool {
         self.nodes.iter().any(|node| node.role == Role::Worker)
     }

@@ -85,8 +85,14 @@ pub struct Config {
     pub kubernetes: Option<String>,
     /// Number of control-plane nodes, 1 to 7. Use an odd number: etcd needs a majority of them.
     pub controllers: u32,
-    /// Number of worker nodes. With at least one worker, control-plane nodes run only the control plane.
+    /// Number of worker nodes.
     pub workers: u32,
+    /// Whether control-plane nodes run your pods. With `true`, the default, pods prefer workers, and those that need a
+    /// controller, for example for their volume, run there. With `false`, only pods that tolerate the taint
+    /// `node-role.kubernetes.io/control-plane` start on controllers.
+    #[serde(skip_serializing_if = "Clone::clone")]
+    #[schemars(example = false)]
+    pub controllers_run_pods: bool,
     /// What runs the nodes of a cluster without `machines`.
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(example = &"local")]
@@ -217,6 +223,7 @@ impl Default for Config {
             kubernetes: None,
             controllers: 1,
             workers: 0,
+            controllers_run_pods: true,
             driver: DriverName::default(),
             machines: Vec::new(),
             join: false,

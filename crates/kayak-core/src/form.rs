@@ -164,9 +164,11 @@ fn pod_spec(component: &Component, form: Form) -> Value {
     if !component.host_network {
         // CoreDNS must not be its own client, and the others need no names. They wait for a ready network.
         spec["dnsPolicy"] = json!("Default");
-        let tolerated =
-            [CONTROLLER_LABEL, "node.kubernetes.io/disk-pressure", "node.kubernetes.io/memory-pressure"];
-        spec["tolerations"] = json!(tolerated.map(|key| json!({ "key": key, "effect": "NoSchedule" })));
+        spec["tolerations"] = json!([
+            { "key": CONTROLLER_LABEL, "operator": "Exists" },
+            { "key": "node.kubernetes.io/disk-pressure", "effect": "NoSchedule" },
+            { "key": "node.kubernetes.io/memory-pressure", "effect": "NoSchedule" },
+        ]);
         if let Workload::ControllerDaemonSet | Workload::ControllerDeployment(_) = component.workload {
             // They have no other place, so the user's taints of controllers must not keep them out.
             spec["tolerations"] = json!([{ "operator": "Exists", "effect": "NoSchedule" }]);

@@ -34,6 +34,7 @@ pub const EFFECTS: &[(&str, Effect)] = &[
     ("profile", Effect::Rollout),
     ("controllers", Effect::Rollout),
     ("workers", Effect::Rollout),
+    ("controllersRunPods", Effect::Rollout),
     ("driver", Effect::Refused("the nodes' data would stay behind; restore a backup instead")),
     ("machines[]", Effect::Rollout),
     ("join", Effect::Rollout),

@@ -45,6 +45,14 @@ fn counts(config: &Config, problems: &mut Vec<Problem>) {
         let hint = format!("use 1, or 3 to survive the loss of one; the maximum is {MAX_CONTROLLERS}");
         problems.push(Problem::between(["controllers", "machines"].map(Path::to), message, hint));
     }
+    if !config.controllers_run_pods && config.workers == 0 && !config.join {
+        let message = "with `controllersRunPods: false` and no worker, no node would run your pods";
+        problems.push(Problem::new(
+            Path::to("controllersRunPods"),
+            message,
+            "remove it until there is a worker",
+        ));
+    }
     if config.network.mode == NetworkMode::Host {
         if (config.controllers, config.workers) != (1, 0) && config.machines.is_empty() {
             let message = "with `network.mode: host`, a machine has only one node";

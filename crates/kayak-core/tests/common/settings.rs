@@ -6,6 +6,7 @@ pub(crate) const CHANGES: &[(&str, &str, &str)] = &[
     ("profile", "", "profile: home"),
     ("controllers", "", "controllers: 3"),
     ("workers", "", "workers: 2"),
+    ("controllersRunPods", "workers: 1", "workers: 1\ncontrollersRunPods: false"),
     ("join", HOST, "join: true\nnetwork: { mode: host, interface: tun0 }"),
     ("controllerLabel", "", "controllerLabel: master=true"),
     ("podSecurity", "", "podSecurity: baseline"),

@@ -139,7 +139,7 @@ impl Report {
 
 fn find_problems(cluster: &Cluster, answers: &Answers, api: &ApiAnswer, now: Timestamp) -> Vec<Problem> {
     let mut found = problems::find(&api.evidence, api);
-    found.extend(room::find(api, now));
+    found.extend(room::find(&cluster.config, api, now));
     // If the API accepts no writes, nobody can renew a lease.
     if api.evidence.refused.is_none() {
         found.extend(leases::find(&api.leases, answers));

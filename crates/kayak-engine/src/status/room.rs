@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::jiff::Timestamp;
 use kayak_core::cause;
+use kayak_core::config::Config;
 use kayak_core::disk::{Disk, Level};
 use kayak_core::fix::Fix;
 use kayak_core::object::MANAGED_BY;
@@ -18,9 +19,9 @@ const SCHEDULING: i64 = 30;
 /// The scheduler's words for a node that was cordoned.
 const CORDONED: &str = "node(s) were unschedulable";
 
-pub(super) fn find(api: &ApiAnswer, now: Timestamp) -> Vec<Problem> {
+pub(super) fn find(config: &Config, api: &ApiAnswer, now: Timestamp) -> Vec<Problem> {
     let mut found: Vec<_> = pressure(api).collect();
-    found.extend(unschedulable(api, now));
+    found.extend(unschedulable(config, api, now));
     found.extend(not_admitted(api));
     found
 }
@@ -62,7 +63,7 @@ fn pressure(api: &ApiAnswer) -> impl Iterator<Item = Problem> {
 }
 
 /// Finds pods that no node can run, grouped by the scheduler's reason. Those of kayak's workloads fail a check that says so.
-fn unschedulable(api: &ApiAnswer, now: Timestamp) -> impl Iterator<Item = Problem> {
+fn unschedulable(config: &Config, api: &ApiAnswer, now: Timestamp) -> impl Iterator<Item = Problem> {
     let pods = api.pods.known().into_iter().flatten();
     let mut by_reason: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
     for pod in pods.filter(|pod| pod["metadata"]["labels"][MANAGED_BY] != "kayak") {
@@ -77,7 +78,10 @@ fn unschedulable(api: &ApiAnswer, now: Timestamp) -> impl Iterator<Item = Proble
         let fix = if reason.contains(CORDONED) { uncordon(api) } else { None };
         let since = oldest.unwrap_or(&Value::Null);
         let pods = names(pods.into_iter().map(pod_name).collect());
-        Problem { fix, ..Problem::new(format!("no node can run {pods}: {reason}")).since(since) }
+        let is_kept_out = !config.controllers_run_pods && reason.contains("untolerated taint");
+        let setting =
+            if is_kept_out { "; `controllersRunPods: false` keeps pods off controllers" } else { "" };
+        Problem { fix, ..Problem::new(format!("no node can run {pods}: {reason}{setting}")).since(since) }
     })
 }
 
@@ -118,7 +122,7 @@ mod tests {
         api.nodes =
             Fact::Known(nodes.iter().map(|(name, node)| ((*name).to_owned(), node.clone())).collect());
         api.pods = Fact::Known(pods);
-        let found = find(&api, NOW.parse().unwrap());
+        let found = find(&Config::default(), &api, NOW.parse().unwrap());
         found.into_iter().map(|problem| (problem.what, problem.fix)).collect()
     }
 

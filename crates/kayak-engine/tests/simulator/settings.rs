@@ -7,8 +7,15 @@ use crate::settings_table::CHANGES;
 use crate::world::World;
 
 /// These need several nodes, or patches of shared lists; the tests of the planner have them.
-const SKIPPED: [&str; 6] =
-    ["controllers", "workers", "machines[]", "nodes[].name", "nodes[].mayControl", "nodes[].taints[]"];
+const SKIPPED: [&str; 7] = [
+    "controllers",
+    "workers",
+    "controllersRunPods",
+    "machines[]",
+    "nodes[].name",
+    "nodes[].mayControl",
+    "nodes[].taints[]",
+];
 
 fn up(config: &str) -> UpRequest {
     UpRequest { config: config.to_owned(), ..UpRequest::default() }

@@ -38,8 +38,9 @@ pub fn up_ends_when_all_configured_nodes_work(cluster: &Cluster) {
     for node in cluster.list(&["nodes"]) {
         let name = node["metadata"]["name"].as_str().unwrap();
         let taints = node["spec"]["taints"].as_array().cloned().unwrap_or_default();
-        let is_tainted = taints.iter().any(|taint| taint["key"] == "node-role.kubernetes.io/control-plane");
-        assert_eq!(is_tainted, CONTROLLERS.contains(&name), "{name}: {taints:?}");
+        let taint = taints.iter().find(|taint| taint["key"] == "node-role.kubernetes.io/control-plane");
+        let effect = taint.and_then(|taint| taint["effect"].as_str());
+        assert_eq!(effect, CONTROLLERS.contains(&name).then_some("PreferNoSchedule"), "{name}: {taints:?}");
     }
     let pods = cluster.list(&["-n", "kube-system", "pods"]);
     for component in ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"] {
