@@ -123,7 +123,12 @@ pub fn unschedulable(pod: &Value) -> Option<(&str, &str)> {
 
 /// Finds out why the newest pod of a workload that is not ready does not run.
 pub fn of_pods(workload: &str, pods: &[Value]) -> Option<String> {
-    let unready = own(workload, pods).filter(|pod| !is_ready(pod));
+    of_newest(own(workload, pods))
+}
+
+/// Finds out why the newest of these pods that is not ready does not run.
+pub fn of_newest<'a>(pods: impl Iterator<Item = &'a Value>) -> Option<String> {
+    let unready = pods.filter(|pod| !is_ready(pod));
     let newest = unready.max_by_key(|pod| text(pod, "/metadata/creationTimestamp"))?;
     Some(trouble(newest)?.of(newest))
 }

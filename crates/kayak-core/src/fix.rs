@@ -9,6 +9,8 @@ use serde::Serialize;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cost {
     Nothing,
+    /// Suspends admission webhooks of users.
+    Webhook,
     /// Deletes an object of users. `kayak recover` saves it first.
     Object,
     /// Loses the writes that only lost members of etcd had.
@@ -60,6 +62,11 @@ impl Fix {
     /// `-n kube-system`.
     pub fn delete(objects: &str) -> Self {
         Self { cost: Cost::Object, command: format!("kayak kubectl delete {objects}") }
+    }
+
+    /// Suspends the webhooks of a configuration, such as `validatingwebhookconfiguration/policies`.
+    pub fn suspend(configuration: &str) -> Self {
+        Self { cost: Cost::Webhook, command: format!("kayak recover --suspend {configuration}") }
     }
 
     /// Lets etcd continue without these controllers.
@@ -118,7 +125,7 @@ mod tests {
     #[test]
     fn cheaper_fixes_are_tried_first_and_none_twice() {
         let (undo, webhook) =
-            (Fix::undo("daemonset/flannel"), Fix::delete("validatingwebhookconfiguration/x"));
+            (Fix::undo("daemonset/flannel"), Fix::suspend("validatingwebhookconfiguration/x"));
         let (resume, rebuild) = (Fix::resume(), Fix::rebuild());
         let lost = Fix::lost(&["controller-1".into(), "controller-2".into()]);
         let reverts = [Fix::revert("a"), Fix::revert("b")];

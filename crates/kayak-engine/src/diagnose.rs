@@ -34,7 +34,7 @@ pub fn fixes(report: &Report) -> BTreeSet<Fix> {
     }
     // Other commands need an API that accepts writes, and so a majority of etcd.
     if report.rejects_writes {
-        fixes.retain(|fix| fix.cost() == Cost::Object);
+        fixes.retain(|fix| matches!(fix.cost(), Cost::Webhook | Cost::Object));
         // It suspends webhooks that are too slow for the status to name them.
         if fixes.is_empty() {
             fixes.insert(Fix::resume());
@@ -142,7 +142,7 @@ mod tests {
     fn fixes_of_causes_are_collected_and_general_ones_added_for_the_control_plane() {
         let coredns = || Check::RolledOut(ObjectId::in_system("apps/v1", "Deployment", "coredns"));
         let scheduler = || Check::Answers("kube-scheduler".into());
-        let webhook = || Fix::delete("validatingwebhookconfiguration/policies");
+        let webhook = || Fix::suspend("validatingwebhookconfiguration/policies");
         assert_eq!(found(false, vec![(coredns(), None)], None), [], "no node has room");
         assert_eq!(found(false, vec![(coredns(), Some(Fix::up()))], Some(webhook())), [Fix::up(), webhook()]);
         assert_eq!(found(false, vec![(scheduler(), None)], None), [Fix::resume(), Fix::rebuild()]);

@@ -1,7 +1,8 @@
-//! Suspends admission webhooks while the cluster starts. After a restart, a webhook without a running server rejects what
-//! the control plane needs to start, and so what its own pods need.
+//! Suspends admission webhooks that block the control plane. After a restart, a webhook without a running server rejects
+//! what the control plane needs to start, and so what its own pods need.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -16,6 +17,8 @@ use crate::status::{PROBE, list, serves, write};
 
 /// Has the webhooks of a suspended configuration, as JSON.
 const ANNOTATION: &str = "kayak/suspended-webhooks";
+/// Marks a configuration that was suspended although its servers ran. Only its owner knows when it rejects nothing more.
+pub const HOLD: &str = "kayak/stays-suspended";
 const CONFIGURATIONS: [&str; 2] = [
     "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations",
     "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations",
@@ -39,6 +42,11 @@ pub async fn suspended_during<T, E>(
     if cluster.assets.cluster.joined.is_some() {
         return work.await;
     }
+    let has_suspended = AtomicBool::new(false);
+    let report = &|event: Event| {
+        has_suspended.fetch_or(matches!(event, Event::WebhooksSuspended { .. }), Ordering::Relaxed);
+        report(event);
+    };
     // Before a plan is made from what the API answers.
     if runs(cluster).await && matches!(timeout(READY, cluster.readyz()).await, Ok(Ok(()))) {
         suspend(cluster, report).await;
@@ -53,8 +61,33 @@ pub async fn suspended_during<T, E>(
         done = work => done?,
         never = suspending => match never {},
     };
-    restore(cluster, report).await;
+    // Servers that were down before this run may never start.
+    let limit = if has_suspended.load(Ordering::Relaxed) { START } else { Duration::ZERO };
+    restore(cluster, limit, report).await;
     Ok(done)
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum SuspendError {
+    #[error("the API lists no configuration of webhooks `{0}`")]
+    Unknown(String),
+    #[error("failed to suspend `{configuration}`: {reason}")]
+    Refused { configuration: String, reason: String },
+}
+
+/// Suspends the webhooks of `KIND/NAME`. Returns whether they return when their servers run; else they get [`HOLD`].
+pub async fn suspend_named(client: &kube::Client, configuration: &str) -> Result<bool, SuspendError> {
+    let (all, wanted) = (configurations(client).await, format!("/{}", configuration.replacen('/', "s/", 1)));
+    let found = all.iter().find(|(path, _)| configuration.contains('/') && path.ends_with(&wanted));
+    let (path, found) = found.ok_or_else(|| SuspendError::Unknown(configuration.into()))?;
+    if suspended(found).is_some() {
+        return Ok(!is_held(found));
+    }
+    let webhooks = found["webhooks"].as_array().cloned().unwrap_or_default();
+    let is_held = all_serve(client, &services(&webhooks)).await;
+    let change = change(found, &[], &json!(json!(webhooks).to_string()), is_held);
+    let refused = |reason| SuspendError::Refused { configuration: configuration.into(), reason };
+    try_patch(client, path, &change).await.map(|()| !is_held).map_err(refused)
 }
 
 async fn suspend(cluster: &ClusterHandle, report: Listener<'_>) {
@@ -114,31 +147,32 @@ async fn send(
 }
 
 /// Lets suspended webhooks check requests again once their servers run.
-async fn restore(cluster: &ClusterHandle, report: Listener<'_>) {
+async fn restore(cluster: &ClusterHandle, limit: Duration, report: Listener<'_>) {
     let (client, start) = (cluster.client(), Instant::now());
     let mut restored = BTreeSet::new();
     loop {
         let all = configurations(client).await;
         let suspended = all.iter().filter(|(path, _)| !restored.contains(path));
         let suspended = suspended.filter_map(|(path, it)| Some((path, resumption(it)?)));
-        let suspended: Vec<_> = suspended.collect();
-        if suspended.is_empty() || start.elapsed() > START {
-            return;
-        }
+        let (suspended, before): (Vec<_>, _) = (suspended.collect(), restored.len());
+        let is_waiting = !suspended.is_empty() && start.elapsed() < limit;
         for (path, (change, services)) in suspended {
-            let mut ready = true;
-            for service in services {
-                ready = ready && serves(client, &service).await;
-            }
-            if ready && patch(client, path, &change).await {
+            if all_serve(client, &services).await && patch(client, path, &change).await {
                 restored.insert(path.clone());
                 report(Event::WebhooksResumed { configuration: name(path) });
             }
+        }
+        if !is_waiting && restored.len() == before {
+            return;
         }
         sleep(INTERVAL).await;
         // The API may have listed a pod that no longer runs. Each attempt blocks the control plane for seconds.
         suspend(cluster, report).await;
     }
+}
+
+async fn all_serve(client: &kube::Client, services: &[String]) -> bool {
+    join_all(services.iter().map(|service| serves(client, service))).await.into_iter().all(|serves| serves)
 }
 
 /// Returns all configurations of webhooks by their paths.
@@ -162,9 +196,13 @@ fn name(path: &str) -> String {
 }
 
 async fn patch(client: &kube::Client, path: &str, change: &Value) -> bool {
-    let request = http::Request::patch(format!("{path}?fieldManager=kayak"));
-    let patched = send(client, request, "application/merge-patch+json", change).await;
+    let patched = try_patch(client, path, change).await;
     patched.inspect_err(|reason| tracing::warn!("failed to change `{path}`: {reason}")).is_ok()
+}
+
+async fn try_patch(client: &kube::Client, path: &str, change: &Value) -> Result<(), String> {
+    let request = http::Request::patch(format!("{path}?fieldManager=kayak"));
+    send(client, request, "application/merge-patch+json", change).await
 }
 
 /// Returns the change that removes the webhooks of a configuration, if `rejection` names one of them. Ignored failures would
@@ -173,18 +211,25 @@ fn suspension(configuration: &Value, rejection: &str) -> Option<Value> {
     let webhooks = configuration["webhooks"].as_array()?;
     let is_named = |webhook: &Value| rejection.contains(&format!("webhook {}", webhook["name"]));
     let kept = json!(configuration["webhooks"].to_string());
-    webhooks.iter().any(is_named).then(|| change(configuration, &[], &kept))
+    webhooks.iter().any(is_named).then(|| change(configuration, &[], &kept, false))
 }
 
 /// Returns the change that ends a suspension, and the Services that the webhooks need.
 fn resumption(configuration: &Value) -> Option<(Value, Vec<String>)> {
-    let webhooks = suspended(configuration)?;
+    let webhooks = suspended(configuration).filter(|_| !is_held(configuration))?;
+    Some((change(configuration, &webhooks, &Value::Null, false), services(&webhooks)))
+}
+
+fn services(webhooks: &[Value]) -> Vec<String> {
     let service = |webhook: &Value| {
         let service = &webhook["clientConfig"]["service"];
         Some(format!("{}/{}", service["namespace"].as_str()?, service["name"].as_str()?))
     };
-    let services = webhooks.iter().filter_map(service).collect();
-    Some((change(configuration, &webhooks, &Value::Null), services))
+    webhooks.iter().filter_map(service).collect()
+}
+
+pub(crate) fn is_held(configuration: &Value) -> bool {
+    configuration["metadata"]["annotations"][HOLD].is_string()
 }
 
 /// Returns the webhooks of a suspended configuration. If it has others, its owner has written them since.
@@ -195,10 +240,10 @@ pub(crate) fn suspended(configuration: &Value) -> Option<Vec<Value>> {
 }
 
 /// The version makes the API refuse the change if the owner was faster.
-fn change(configuration: &Value, webhooks: &[Value], kept: &Value) -> Value {
+fn change(configuration: &Value, webhooks: &[Value], kept: &Value, is_held: bool) -> Value {
     let version = &configuration["metadata"]["resourceVersion"];
     json!({
-        "metadata": { "resourceVersion": version, "annotations": { ANNOTATION: kept } },
+        "metadata": { "resourceVersion": version, "annotations": { ANNOTATION: kept, HOLD: is_held.then_some("true") } },
         "webhooks": webhooks,
     })
 }
@@ -226,8 +271,12 @@ mod tests {
         assert_eq!(suspension(&suspended, &rejection("b")), None, "the API has not noticed it yet");
         let (resumed, services) = resumption(&suspended).unwrap();
         assert_eq!(resumed["webhooks"], original["webhooks"]);
-        assert_eq!(resumed["metadata"]["annotations"], json!({ ANNOTATION: null }));
+        assert_eq!(resumed["metadata"]["annotations"], json!({ ANNOTATION: null, HOLD: null }));
         assert_eq!(services, ["policy/a", "policy/b"]);
+
+        let mut held = suspended.clone();
+        held["metadata"]["annotations"][HOLD] = json!("true");
+        assert_eq!(resumption(&held), None, "its server ran, and rejected the control plane");
 
         suspended["webhooks"] = json!([webhook("new")]);
         assert_eq!(resumption(&suspended), None, "the owner has written them again");

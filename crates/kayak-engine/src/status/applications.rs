@@ -42,6 +42,7 @@ pub(super) fn report(cluster: &Cluster, answers: &Answers) -> ApplicationsReport
             None => {}
         }
     }
+    warnings.extend(answers.api().iter().flat_map(|api| super::problems::warnings(&api.evidence, api)));
     warnings.extend(super::room::low_disks(&answers.disks));
     let agent = answers.nodes.keys().find_map(|node| answers.agent(node).ok());
     let services = agent.map(|status| status.services.clone()).unwrap_or_default();

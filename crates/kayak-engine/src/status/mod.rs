@@ -20,6 +20,7 @@ mod pods;
 mod problems;
 mod rejected;
 mod room;
+mod servers;
 mod vip;
 mod watch;
 mod workloads;

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::ask::{ApiAnswer, TIMEOUT, list, within};
 use super::rejected::{self, Admission};
+use super::servers;
 
 /// The lease that `kayak status` writes to find out whether the API takes writes. A machine that joined may only write that
 /// of its node.
@@ -84,9 +85,12 @@ pub(super) async fn ask(client: &kube::Client, joined: Option<&str>, objects: &[
     );
     let mut webhooks = rejected::webhooks("validatingwebhookconfiguration", &validating);
     webhooks.extend(rejected::webhooks("mutatingwebhookconfiguration", &mutating));
-    let services: BTreeSet<_> = webhooks.iter().filter_map(|webhook| webhook.needs.clone()).collect();
-    let serving =
-        join_all(services.into_iter().map(async |service| serves(client, &service).await.then_some(service)));
+    let services = webhooks.iter().filter_map(|webhook| webhook.needs.clone());
+    let services: BTreeSet<_> = services.chain(api_services.iter().filter_map(unavailable_server)).collect();
+    let down = join_all(services.into_iter().map(async |service| {
+        let server = servers::ask(client, &service).await?;
+        Some((service, server))
+    }));
     let mut limits = Vec::new();
     // One cause is one line.
     let refusal = refusal.filter(|_| written.known().is_ok());
@@ -95,10 +99,10 @@ pub(super) async fn ask(client: &kube::Client, joined: Option<&str>, objects: &[
         let found = ask(&format!("/api/v1/namespaces/kube-system/{kind}s")).await;
         limits.extend(found.iter().map(|it| format!("{kind}/{}", text(it, "/metadata/name"))));
     }
-    let serving = serving.await.into_iter().flatten().collect();
+    let down = down.await.into_iter().flatten().collect();
     Evidence {
         refused: written.known().err(),
-        admission: Admission { webhooks, serving, refusal, not_created, limits },
+        admission: Admission { webhooks, down, refusal, not_created, limits },
         lacks_roles,
         api_services,
         network_policies: policies.iter().map(pod_name).collect(),
@@ -145,9 +149,8 @@ pub(crate) async fn serves(client: &kube::Client, service: &str) -> bool {
 
 /// Sorts the problems with the widest effect first.
 pub(super) fn find(evidence: &Evidence, api: &ApiAnswer) -> Vec<Problem> {
-    let dead = evidence.admission.dead_webhooks();
-    // A dead webhook explains refused writes.
-    let refused = evidence.refused.iter().filter(|_| dead.is_empty());
+    // The line about the webhook explains it.
+    let refused = evidence.refused.iter().filter(|reason| !evidence.admission.is_of_dead(reason));
     let problem = |reason: &String| Problem {
         // After a restart, the API still lists endpoints of a webhook whose pods are gone.
         fix: evidence.admission.fix_of_webhook(reason),
@@ -158,30 +161,50 @@ pub(super) fn find(evidence: &Evidence, api: &ApiAnswer) -> Vec<Problem> {
         let what = "the API has lost the roles of Kubernetes' own components".into();
         found.push(Problem::new(what).fixed_by(Fix::rebuild()));
     }
-    found.extend(dead);
+    found.extend(evidence.admission.blocking_webhooks(evidence.refused.as_deref(), api));
     found.extend(evidence.admission.suspended_webhooks());
     found.extend(api_services(&evidence.api_services));
     found.extend(evidence.admission.rejections(api));
     found
 }
 
-/// Finds aggregated APIs, such as metrics, whose server does not answer.
+/// Describes the webhooks and aggregated APIs of applications whose servers do not answer. They may only be starting.
+pub(super) fn warnings(evidence: &Evidence, api: &ApiAnswer) -> Vec<String> {
+    let mut warnings = evidence.admission.warnings(evidence.refused.as_deref(), api);
+    for api_service in &evidence.api_services {
+        let Some((service, available)) = unavailable_server(api_service).zip(availability(api_service))
+        else {
+            continue;
+        };
+        let server = evidence.admission.down.get(&service);
+        let cause = server.map_or_else(|| text(available, "/message").into(), |it| it.cause(&service, api));
+        warnings.push(format!("the API `{}` does not answer: {cause}", text(api_service, "/metadata/name")));
+    }
+    warnings
+}
+
+fn availability(api_service: &Value) -> Option<&Value> {
+    items(api_service, "/status/conditions").find(|condition| condition["type"] == "Available")
+}
+
+/// Returns the Service of an application's aggregated API, if it exists and does not answer. The check of metrics-server's
+/// DaemonSet reports its missing pods.
+fn unavailable_server(api_service: &Value) -> Option<String> {
+    let (available, service) = (availability(api_service)?, &api_service["spec"]["service"]);
+    let is_down = available["status"] == "False" && available["reason"] != "ServiceNotFound";
+    (is_down && api_service["metadata"]["labels"][MANAGED_BY] != "kayak")
+        .then(|| format!("{}/{}", text(service, "/namespace"), text(service, "/name")))
+}
+
+/// Finds aggregated APIs, such as metrics, whose Service is gone. Until they go too, no namespace can be deleted.
 fn api_services(all: &[Value]) -> impl Iterator<Item = Problem> {
     all.iter().filter_map(|service| {
-        let available =
-            items(service, "/status/conditions").find(|condition| condition["type"] == "Available")?;
+        let available = availability(service).filter(|available| available["reason"] == "ServiceNotFound")?;
         let name = text(service, "/metadata/name");
         let what = format!("the API `{name}` does not answer: {}", text(available, "/message"));
-        // The check of metrics-server's DaemonSet reports missing pods.
-        if service["metadata"]["labels"][MANAGED_BY] == "kayak" {
-            return (available["reason"] == "ServiceNotFound")
-                .then(|| Problem::new(what).fixed_by(Fix::up()));
-        }
-        (available["status"] == "False").then(|| {
-            Problem::new(what)
-                .since(&available["lastTransitionTime"])
-                .fixed_by(Fix::delete(&format!("apiservice/{name}")))
-        })
+        let is_own = service["metadata"]["labels"][MANAGED_BY] == "kayak";
+        let fix = if is_own { Fix::up() } else { Fix::delete(&format!("apiservice/{name}")) };
+        Some(Problem::new(what).since(&available["lastTransitionTime"]).fixed_by(fix))
     })
 }
 
@@ -208,62 +231,4 @@ pub(super) fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::super::ask::tests::answers;
-    use super::*;
-
-    const NOW: &str = "2026-01-01T12:00:00Z";
-
-    fn found(evidence: &Evidence, api: &ApiAnswer) -> Vec<(String, Option<Fix>)> {
-        let found = find(evidence, api);
-        found.into_iter().map(|problem| (problem.what, problem.fix)).collect()
-    }
-
-    #[test]
-    fn webhook_without_pods_explains_refused_writes() {
-        let configuration = |policy: &str| {
-            json!({
-                "metadata": { "name": "policies", "creationTimestamp": NOW },
-                "webhooks": [{
-                    "name": "check.example.com",
-                    "failurePolicy": policy,
-                    "clientConfig": { "service": { "namespace": "policy", "name": "checker" } },
-                }],
-            })
-        };
-        let of = |policy| rejected::webhooks("validatingwebhookconfiguration", &[configuration(policy)]);
-        assert_eq!(of("Ignore")[0].needs, None);
-        let mut evidence = Evidence {
-            refused: Some("failed calling webhook".into()),
-            admission: Admission { webhooks: of("Fail"), ..Admission::default() },
-            ..Evidence::default()
-        };
-        let api = answers(&[]).api;
-        let what =
-            "webhook `check.example.com` rejects requests: its service `policy/checker` has no ready pod";
-        let fix = Fix::delete("validatingwebhookconfiguration/policies");
-        assert_eq!(found(&evidence, &api), [(what.into(), Some(fix))]);
-        evidence.admission.serving.insert("policy/checker".into());
-        assert_eq!(
-            found(&evidence, &api),
-            [("the API accepts no writes: failed calling webhook".into(), None)]
-        );
-        evidence.refused = None;
-        assert_eq!(found(&evidence, &api), []);
-    }
-
-    #[test]
-    fn unavailable_aggregated_api_is_reported() {
-        let service = |status: &str| {
-            json!({
-                "metadata": { "name": "v1beta1.metrics.k8s.io" },
-                "status": { "conditions": [{ "type": "Available", "status": status, "message": "no endpoints" }] },
-            })
-        };
-        let evidence =
-            Evidence { api_services: vec![service("False"), service("True")], ..Evidence::default() };
-        let fix = Fix::delete("apiservice/v1beta1.metrics.k8s.io");
-        let what = "the API `v1beta1.metrics.k8s.io` does not answer: no endpoints";
-        assert_eq!(found(&evidence, &answers(&[]).api), [(what.into(), Some(fix))]);
-    }
-}
+mod tests;

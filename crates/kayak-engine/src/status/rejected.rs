@@ -1,7 +1,7 @@
 //! Finds what makes the API reject requests: admission webhooks, and settings of `kube-system` that reject the control
 //! plane's pods.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use kayak_core::cause::{lacks_pods, rejection};
 use kayak_core::fix::Fix;
@@ -11,13 +11,14 @@ use tokio::time::timeout;
 
 use super::ask::{ApiAnswer, TIMEOUT};
 use super::problems::{Problem, items, text};
-use crate::webhooks::{judge_pod, suspended};
+use super::servers::Server;
+use crate::webhooks::{HOLD, is_held, judge_pod, suspended};
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Admission {
     pub(super) webhooks: Vec<Webhook>,
-    /// Services with a ready pod, as `NAMESPACE/NAME`.
-    pub(super) serving: BTreeSet<String>,
+    /// The Services of webhooks and aggregated APIs that have no ready pod, by `NAMESPACE/NAME`.
+    pub(super) down: BTreeMap<String, Server>,
     /// Why the API would reject another pod of an API server.
     pub(super) refusal: Option<String>,
     /// `FailedCreate` events of `kube-system`.
@@ -35,6 +36,8 @@ pub(super) struct Webhook {
     configuration: String,
     since: Value,
     is_suspended: bool,
+    /// Whether a suspension lasts although the server runs.
+    is_held: bool,
 }
 
 pub(super) fn webhooks(kind: &str, configurations: &[Value]) -> Vec<Webhook> {
@@ -53,6 +56,7 @@ pub(super) fn webhooks(kind: &str, configurations: &[Value]) -> Vec<Webhook> {
                 configuration: format!("{kind}/{name}"),
                 since: since.clone(),
                 is_suspended,
+                is_held: is_suspended && is_held(configuration),
             }
         });
         webhooks.collect::<Vec<_>>()
@@ -70,31 +74,75 @@ pub(super) async fn refusal(client: &kube::Client, objects: &[Object]) -> Option
 }
 
 impl Admission {
-    /// Finds webhooks whose servers are gone.
-    pub(super) fn dead_webhooks(&self) -> Vec<Problem> {
-        let problem =
-            |(Webhook { name, configuration, since, is_suspended, .. }, service): (&Webhook, &String)| {
-                let what = if *is_suspended { "checks nothing" } else { "rejects requests" };
-                let what = format!("webhook `{name}` {what}: its service `{service}` has no ready pod");
-                Problem::new(what).since(since).fixed_by(Fix::delete(configuration))
-            };
-        self.dead().map(problem).collect()
+    /// Finds webhooks whose servers are down, and which therefore reject what the cluster itself needs. `refused` is the
+    /// response to a test write.
+    pub(super) fn blocking_webhooks(&self, refused: Option<&str>, api: &ApiAnswer) -> Vec<Problem> {
+        let problem = |(webhook, service, server): (&Webhook, &String, &Server)| {
+            let what = format!(
+                "webhook `{}` blocks the control plane: {}",
+                webhook.name,
+                server.cause(service, api)
+            );
+            Problem::new(what).since(&webhook.since).fixed_by(Fix::suspend(&webhook.configuration))
+        };
+        self.dead().filter(|(webhook, ..)| self.blocks(webhook, refused, api)).map(problem).collect()
     }
 
-    /// Finds webhooks that `kayak up` has suspended, and whose servers run by now.
+    fn blocks(&self, webhook: &Webhook, refused: Option<&str>, api: &ApiAnswer) -> bool {
+        let events = self.rejected(api).map(|(_, event)| text(event, "/message"));
+        let mut responses = refused.into_iter().chain(self.refusal.as_deref()).chain(events);
+        !webhook.is_suspended && responses.any(|response| names(response, webhook))
+    }
+
+    /// Describes the webhooks that concern only applications: one line for each server that is down.
+    pub(super) fn warnings(&self, refused: Option<&str>, api: &ApiAnswer) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (service, server) in &self.down {
+            let own = self.dead().filter(|(_, needed, _)| *needed == service).map(|(webhook, ..)| webhook);
+            let own: Vec<_> = own.filter(|webhook| !webhook.is_held).collect();
+            let Some(first) = own.first().filter(|_| !own.iter().any(|it| self.blocks(it, refused, api)))
+            else {
+                continue;
+            };
+            let more = if own.len() > 1 { format!(" (and {} more)", own.len() - 1) } else { String::new() };
+            let effect =
+                if own.iter().all(|it| it.is_suspended) { "checks nothing" } else { "rejects its requests" };
+            warnings.push(format!("webhook `{}`{more} {effect}: {}", first.name, server.cause(service, api)));
+        }
+        let mut held: Vec<_> =
+            self.webhooks.iter().filter(|it| it.is_held).map(|it| &it.configuration).collect();
+        held.dedup();
+        warnings.extend(held.into_iter().map(|configuration| {
+            format!(
+                "`{configuration}` is suspended, since it rejected the control plane; exempt `kube-system` and apply it \
+                 again, or remove its annotation `{HOLD}`"
+            )
+        }));
+        warnings
+    }
+
+    /// Finds webhooks that kayak has suspended, and whose servers run by now.
     pub(super) fn suspended_webhooks(&self) -> impl Iterator<Item = Problem> {
-        let is_dead = |webhook: &&Webhook| self.dead().any(|(dead, _)| dead == *webhook);
-        let suspended = self.webhooks.iter().filter(|webhook| webhook.is_suspended);
-        suspended.filter(move |webhook| !is_dead(webhook)).map(|webhook| {
-            let what =
-                format!("webhook `{}` checks nothing: its server started after the cluster", webhook.name);
+        let is_due = |webhook: &&Webhook| {
+            let is_down = self.dead().any(|(dead, ..)| dead.configuration == webhook.configuration);
+            webhook.is_suspended && !webhook.is_held && !is_down
+        };
+        let mut due: Vec<_> = self.webhooks.iter().filter(is_due).collect();
+        due.dedup_by_key(|webhook| &webhook.configuration);
+        due.into_iter().map(|webhook| {
+            let what = format!(
+                "webhook `{}` checks nothing: it is suspended, and its server runs again",
+                webhook.name
+            );
             Problem::new(what).fixed_by(Fix::up())
         })
     }
 
-    fn dead(&self) -> impl Iterator<Item = (&Webhook, &String)> {
-        let needs = self.webhooks.iter().filter_map(|webhook| Some((webhook, webhook.needs.as_ref()?)));
-        needs.filter(|(_, service)| !self.serving.contains(*service))
+    fn dead(&self) -> impl Iterator<Item = (&Webhook, &String, &Server)> {
+        self.webhooks.iter().filter_map(|webhook| {
+            let (service, server) = self.down.get_key_value(webhook.needs.as_ref()?)?;
+            Some((webhook, service, server))
+        })
     }
 
     /// The workloads in `kube-system` whose pods the API rejects, each with its newest event.
@@ -132,14 +180,15 @@ impl Admission {
         refusal.chain(causes.into_iter().map(problem)).collect()
     }
 
-    fn is_of_dead(&self, message: &str) -> bool {
-        self.dead().any(|(webhook, _)| names(message, webhook))
+    pub(super) fn is_of_dead(&self, message: &str) -> bool {
+        self.dead().any(|(webhook, ..)| !webhook.is_suspended && names(message, webhook))
     }
 
-    /// Returns the command that removes the webhook which a message names.
+    /// Returns the command that suspends the webhook which a message names.
     pub(super) fn fix_of_webhook(&self, message: &str) -> Option<Fix> {
-        let webhook = self.webhooks.iter().find(|webhook| names(message, webhook))?;
-        Some(Fix::delete(&webhook.configuration))
+        let webhook =
+            self.webhooks.iter().find(|webhook| !webhook.is_suspended && names(message, webhook))?;
+        Some(Fix::suspend(&webhook.configuration))
     }
 
     /// If the cause is gone, `kayak up` makes the controllers retry at once.
@@ -189,14 +238,14 @@ mod tests {
         api.workloads =
             Fact::Known(workloads.map(|(n, u)| (("Deployment", n.to_owned()), deployment(u))).into());
         let revert = Fix::revert("namespace/kube-system");
-        let delete = Fix::delete("validatingwebhookconfiguration/policies");
+        let suspend = Fix::suspend("validatingwebhookconfiguration/policies");
         let limits = Fix::delete("-n kube-system limitrange/small resourcequota/few");
         let limited = vec!["limitrange/small".to_owned(), "resourcequota/few".into()];
         let table = [
             ("pods \"a\" is forbidden: exceeded quota: few", "Fail", limited, Some(limits)),
             ("pods \"a\" is forbidden: exceeded quota: few", "Fail", Vec::new(), Some(Fix::up())),
             ("pods \"a\" is forbidden: violates PodSecurity \"baseline\"", "Fail", Vec::new(), Some(revert)),
-            ("admission webhook \"check.example.com\" denied it", "Ignore", Vec::new(), Some(delete)),
+            ("admission webhook \"check.example.com\" denied it", "Ignore", Vec::new(), Some(suspend)),
             // The line about the dead webhook names the cause already.
             ("failed calling webhook \"check.example.com\"", "Fail", Vec::new(), None),
         ];
@@ -207,7 +256,7 @@ mod tests {
                 refusal: Some(message.into()),
                 not_created: workloads.map(|(name, _)| event(name)).into(),
                 limits,
-                ..Admission::default()
+                down: [("policy/checker".to_owned(), Server::Absent)].into(),
             };
             let pods = [
                 "rejects pods of `coredns`, `kube-scheduler`",

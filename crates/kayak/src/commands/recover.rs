@@ -64,6 +64,10 @@ pub struct RecoverArgs {
     #[arg(long, value_name = "NAME", conflicts_with = "temporary")]
     revert: Vec<String>,
 
+    /// Only suspend admission webhooks that block the control plane: `validatingwebhookconfiguration/NAME`
+    #[arg(long, value_name = "CONFIGURATION", conflicts_with_all = ["rebuild", "temporary", "lost", "etcd_data", "assets", "revert"])]
+    suspend: Option<String>,
+
     /// Do not ask
     #[arg(short, long)]
     yes: bool,
@@ -153,6 +157,9 @@ pub fn run(cx: &Context, args: &RecoverArgs) -> Result<ExitCode, CommandError> {
     let name = assets.cluster.name().to_owned();
     if successor.is_none() {
         require_own(cx, &name)?;
+    }
+    if let Some(configuration) = &args.suspend {
+        return repair::suspend(cx, &name, configuration);
     }
     if args.diagnoses() {
         return repair::run(cx, &name, args.yes, &args.run);

@@ -91,6 +91,8 @@ pub fn hung_api_is_reported_and_node_commands_work_without_it(cluster: &Cluster)
 
 const CREATE: [&str; 4] = ["create", "configmap", "probe", "--dry-run=server"];
 
+const GONE: &str = "validatingwebhookconfiguration/gone";
+
 /// Makes a webhook without a server reject requests.
 fn block(cluster: &Cluster, groups: &str, operations: &str, resources: &[&str]) {
     let rule = json!({
@@ -111,9 +113,20 @@ fn block(cluster: &Cluster, groups: &str, operations: &str, resources: &[&str]) 
     });
 }
 
-/// Every component answers, but no ConfigMap and no pod can be created.
+/// Every component answers, but no ConfigMap can be created, and then no pod either.
 pub fn status_names_blocking_webhook_and_its_fix(cluster: &Cluster) {
+    block(cluster, "", "CREATE", &["configmaps"]);
+    wait_until_healthy(cluster);
+    let warning =
+        "! webhook `gone.example.com` rejects its requests: its Service `default/gone` does not exist";
+    cluster.expect(0, &["status"], &[warning]);
+    cluster.kayak(&["recover", "--yes"]);
+    assert!(!cluster.try_kubectl(&CREATE).status.success(), "`recover` leaves the webhook of an application");
+
     block(cluster, "", "CREATE", &["configmaps", "pods"]);
+    eventually("the webhook to reject pods", || {
+        if cluster.status().1 { Err("the cluster is healthy".into()) } else { Ok(()) }
+    });
     cluster.kube_system(&["delete", "pods", "--now", "-l", "app.kubernetes.io/name=coredns"]);
     let (report, healthy) = eventually("the status of the rejected pod", || {
         let (report, healthy) = cluster.status();
@@ -124,10 +137,13 @@ pub fn status_names_blocking_webhook_and_its_fix(cluster: &Cluster) {
     assert_eq!(report["problems"].as_array().unwrap().len(), 1, "{report}");
     let problem = &report["problems"][0];
     assert!(!healthy && problem["what"].to_string().contains("gone.example.com"), "{report}");
-    cluster.expect(0, &["recover", "--yes"], &[problem["fix"].as_str().unwrap(), "a copy is kept"]);
+    cluster.expect(0, &["recover", "--yes"], &[problem["fix"].as_str().unwrap(), "is suspended until"]);
     cluster.wait_for(&CREATE, |_| true);
+    let kept = cluster.get(&[GONE])["metadata"]["annotations"]["kayak/suspended-webhooks"].to_string();
+    assert!(kept.contains("gone.example.com"), "{kept}");
     let (report, healthy) = cluster.status();
     assert!(healthy, "{report}");
+    cluster.kubectl(&["delete", GONE]);
 }
 
 /// The webhook also rejects leases, and the status of nodes and pods.
@@ -135,9 +151,9 @@ pub fn cluster_starts_although_a_webhook_rejects_everything(cluster: &Cluster) {
     block(cluster, "*", "*", &["*/*"]);
     cluster.cut_power(&[FIRST]);
     cluster.expect(0, &["resume"], &["the webhooks of `gone` are ignored until their server runs"]);
-    cluster.expect(1, &["status"], &["webhook `gone.example.com` checks nothing"]);
-    cluster.expect(0, &["recover", "--yes"], &["a copy is kept"]);
     wait_until_healthy(cluster);
+    cluster.expect(0, &["status"], &["webhook `gone.example.com` checks nothing"]);
+    cluster.kubectl(&["delete", GONE]);
 }
 
 /// CoreDNS runs, but no pod reaches it.

@@ -8,7 +8,8 @@ use futures::StreamExt as _;
 use kayak_core::fix::{self, Cost, Fix};
 use kayak_engine::diagnose::fixes;
 use kayak_engine::status::{self, Report};
-use serde_json::Value;
+use kayak_engine::webhooks::{self, SuspendError};
+use serde_json::{Value, json};
 use time::OffsetDateTime;
 
 use crate::args::RunArgs;
@@ -65,8 +66,26 @@ pub fn run(cx: &Context, name: &str, yes: bool, args: &RunArgs) -> Result<ExitCo
     Ok(ExitCode::SUCCESS)
 }
 
+/// Suspends the webhooks of a configuration, and says what lets them return.
+pub fn suspend(cx: &Context, name: &str, configuration: &str) -> Result<ExitCode, CommandError> {
+    cx.require_running(name)?;
+    let returns = block_on(async {
+        webhooks::suspend_named(cx.open(name).await?.client(), configuration).await.map_err(|error| match error {
+            SuspendError::Unknown(_) => CommandError::from(error).of_usage().hint(
+                "write `validatingwebhookconfiguration/NAME` or `mutatingwebhookconfiguration/NAME`; nothing was changed",
+            ),
+            SuspendError::Refused { .. } => error.into(),
+        })
+    })?;
+    let until = if returns { "its server runs and you run `kayak up`" } else { "you apply it again" };
+    let json = json!({ "suspended": configuration, "returns": returns });
+    report::result(cx.output, &json, &format!("`{configuration}` is suspended until {until}"))?;
+    Ok(ExitCode::SUCCESS)
+}
+
 fn loss(fix: &Fix) -> &'static str {
     match fix.cost() {
+        Cost::Webhook => " (its webhooks check nothing meanwhile)",
         Cost::Object => " (deletes an object of yours, and keeps a copy)",
         Cost::Writes => " (loses what only lost members of etcd had)",
         Cost::Nothing | Cost::Rebuild => "",
