@@ -78,6 +78,13 @@ impl Fix {
         Self { cost: Cost::Rebuild, command: "kayak recover --rebuild".into() }
     }
 
+    /// Whether a command line with these words does all that this fix does.
+    pub fn is_part_of(&self, words: &[String]) -> bool {
+        let has = |word: &str| words.iter().any(|it| it == word);
+        let own = self.command.strip_prefix("kayak ");
+        own.is_some_and(|own| own.split(' ').all(has)) || self.command == RESUME && has("up")
+    }
+
     pub fn cost(&self) -> Cost {
         self.cost
     }
@@ -145,5 +152,15 @@ mod tests {
             let chosen = next(&set(fixes), &mut set(tried));
             assert_eq!(chosen.iter().collect::<Vec<_>>(), expected, "{fixes:?} {tried:?}");
         }
+    }
+
+    #[test]
+    fn failed_command_is_not_its_own_fix() {
+        let has_failed =
+            |fix: Fix, line: &str| fix.is_part_of(&line.split(' ').map(str::to_owned).collect::<Vec<_>>());
+        assert!(has_failed(Fix::up(), "/usr/bin/kayak --cluster home up -c home.yaml"));
+        assert!(has_failed(Fix::resume(), "kayak resume") && has_failed(Fix::resume(), "kayak up"));
+        assert!(has_failed(Fix::revert("a"), "kayak up --revert a --revert b"));
+        assert!(!has_failed(Fix::revert("a"), "kayak up") && !has_failed(Fix::up(), "kayak resume"));
     }
 }

@@ -60,7 +60,8 @@ pub async fn look(cluster: &ClusterHandle) -> Result<(Places, Vec<Unhealthy>), A
         places.runs.entry(component.name).or_default().insert(component.node);
     }
     let failed = report.checks.into_iter().filter(|check| check.holds != Some(true));
-    let failed: Vec<_> = failed.map(|check| Unhealthy { what: check.text, reason: check.reason }).collect();
+    let failed: Vec<_> =
+        failed.map(|check| Unhealthy { what: check.outcome(), reason: check.reason }).collect();
     if failed.is_empty() {
         for name in LEADER_ELECTED {
             let lease = Api::<Lease>::namespaced(cluster.client().clone(), "kube-system").get(name).await;

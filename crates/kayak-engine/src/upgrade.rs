@@ -67,8 +67,8 @@ fn versions(report: &Report) -> BTreeMap<String, BTreeSet<String>> {
 fn unhealthy(report: &Report) -> Vec<String> {
     let checks = report.checks.iter().filter(|check| check.holds != Some(true));
     let checks = checks.map(|check| match &check.reason {
-        Some(reason) => format!("not true that {}: {reason}", check.text),
-        None => format!("not true that {}", check.text),
+        Some(reason) => format!("{}: {reason}", check.outcome()),
+        None => check.outcome(),
     });
     let nodes = report.nodes.iter().flat_map(|node| node.troubles.iter().cloned());
     let found: Vec<_> =

@@ -16,7 +16,7 @@ use crate::{disks, help};
 #[derive(Parser)]
 #[command(version, propagate_version = true, disable_help_subcommand = true)]
 pub struct Cli {
-    /// Print log messages; repeat for debug messages
+    /// Print log messages, or with `status` all details; repeat for more
     #[arg(short, long, global = true, action = clap::ArgAction::Count)]
     verbose: u8,
 
@@ -37,6 +37,10 @@ pub struct Cli {
 
     #[command(subcommand)]
     command: Command,
+
+    /// The words of the command line.
+    #[arg(skip)]
+    words: Vec<String>,
 }
 
 #[derive(Subcommand)]
@@ -116,8 +120,9 @@ impl Cli {
 
     fn parse(arguments: Vec<OsString>) -> Result<Self, clap::Error> {
         let mut command = help::command();
+        let all_words = arguments.iter().map(|word| word.to_string_lossy().into_owned()).collect();
         let matches = command.try_get_matches_from_mut(for_kubectl(arguments))?;
-        let cli = Self::from_arg_matches(&matches)?;
+        let cli = Self { words: all_words, ..Self::from_arg_matches(&matches)? };
         let words = subcommands(&matches).join(" ");
         match without_json(&words).filter(|_| cli.output == Output::Json) {
             Some(reason) => {
@@ -128,19 +133,21 @@ impl Cli {
         }
     }
 
-    /// Processes inside nodes also log what they do.
+    /// Processes inside nodes also log what they do. The first `--verbose` of `status` is for its report.
     pub fn verbosity(&self) -> u8 {
         let is_inside = matches!(self.command, Command::Inside(_));
-        self.verbose.max(u8::from(is_inside))
+        let is_status = matches!(self.command, Command::Status(_));
+        self.verbose.saturating_sub(u8::from(is_status)).max(u8::from(is_inside))
     }
 
     pub fn run(self) -> Result<ExitCode, CommandError> {
         let cx = Context::new(self.output, self.cluster.clone());
         let is_inside = matches!(self.command, Command::Inside(_) | Command::Machine(_));
+        let words = self.words.clone();
         self.dispatch(&cx).map_err(|error| {
             // Programs report a full disk in many ways, mostly as a timeout.
             let full = if is_inside { Vec::new() } else { disks::full(&cx) };
-            full.into_iter().fold(error, CommandError::hint)
+            full.into_iter().fold(error.after(&words), CommandError::hint)
         })
     }
 
@@ -164,7 +171,7 @@ impl Cli {
             Command::Token(command) => commands::token::run(cx, &command),
             Command::Join(args) => commands::join::run(cx, &args),
             Command::Phases => commands::phases::run(cx),
-            Command::Status(args) => commands::status::run(cx, &args),
+            Command::Status(args) => commands::status::run(cx, &args, self.verbose > 0),
             Command::Dashboard(args) => commands::dashboard::run(cx, &args),
             Command::Monitoring(args) => commands::monitoring::run(cx, &args),
             Command::Certs(args) => commands::certs::run(cx, &args),

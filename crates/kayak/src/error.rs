@@ -11,6 +11,7 @@ use kayak_core::chain::{chain, messages};
 use kayak_core::cluster::ResolveError;
 use kayak_core::config::ConfigError;
 use kayak_core::disk::NoSpace;
+use kayak_core::fix::Fix;
 use kayak_core::plan::{Misnamed, NotLost, Violation};
 use kayak_engine::asset_dir::AssetDirError;
 use kayak_engine::drain::DrainError;
@@ -42,11 +43,13 @@ pub struct CommandError {
     kind: Kind,
     source: Box<dyn Error + Send + Sync>,
     hints: Vec<String>,
+    /// Causes, each with the command that fixes it.
+    remedies: Vec<(String, Fix)>,
 }
 
 impl CommandError {
     pub fn usage(message: impl Into<String>) -> Self {
-        Self { kind: Kind::Usage, source: message.into().into(), hints: Vec::new() }
+        Self { kind: Kind::Usage, source: message.into().into(), hints: Vec::new(), remedies: Vec::new() }
     }
 
     pub fn failed(message: impl Into<String>) -> Self {
@@ -59,12 +62,26 @@ impl CommandError {
 
     pub fn from_cause(source: Cause) -> Self {
         let (kind, hints) = advise(source.as_ref());
-        Self { kind, source, hints }
+        Self { kind, source, hints, remedies: Vec::new() }
     }
 
     /// A hint says what the user can do.
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hints.push(hint.into());
+        self
+    }
+
+    pub fn remedy(mut self, cause: &str, fix: Fix) -> Self {
+        self.remedies.push((cause.into(), fix));
+        self
+    }
+
+    /// Turns the remedies into hints that do not name the failed command, which had these words.
+    pub fn after(mut self, words: &[String]) -> Self {
+        let hint = |(cause, fix): (String, Fix)| {
+            if fix.is_part_of(words) { cause } else { format!("{cause}: `{fix}` fixes it") }
+        };
+        self.hints.extend(self.remedies.drain(..).map(hint));
         self
     }
 
@@ -367,7 +384,7 @@ fn not_lost(reason: &NotLost) -> &'static str {
             "restore a backup with `kayak restore`, or a data directory with `--etcd-data`"
         }
         NotLost::SeveralLeft(_) => {
-            "name all but one: keep the one with the longest log (`kayak status`); the others then copy its data"
+            "name all but one: keep the one with the longest log (`kayak etcd status`); the others then copy its data"
         }
     }
 }

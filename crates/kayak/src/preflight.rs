@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use camino::Utf8PathBuf;
+use kayak_core::assets::CLUSTER_FILE;
 use kayak_core::cluster::Cluster;
 use kayak_core::plan::ContainerState;
 use kayak_core::preflight::{Finding, PATH_MISSING, Severity};
@@ -24,7 +25,18 @@ pub fn require_root() -> Result<(), CommandError> {
 
 /// Inspects the machine and lists what a cluster would fail on, or its owner should know.
 pub fn inspect(cx: &Context, cluster: &Cluster) -> Result<Vec<Finding>, CommandError> {
-    block_on(async { Ok(cx.driver().preflight(cluster).await?) })
+    let mut found = block_on(async { Ok(cx.driver().preflight(cluster).await?) })?;
+    // `up` would refuse the remedy.
+    if cx.dirs.assets(cluster.name()).join(CLUSTER_FILE).exists() {
+        for finding in &mut found {
+            let names = |setting: &&&str| finding.remedy.contains(&format!("`{setting}`"));
+            if let Some(setting) = ["network.pods", "network.services"].iter().find(names) {
+                finding.remedy =
+                    format!("change the other network: `{setting}` of an existing cluster is fixed");
+            }
+        }
+    }
+    Ok(found)
 }
 
 /// Refuses a cluster that cannot run on this machine, and prints the other findings.

@@ -20,7 +20,7 @@ use crate::error::CommandError;
 use crate::joined::JoinedController;
 use crate::lock::Lock;
 use crate::report::{self, Output, Progress};
-use crate::{kubectl, preflight, status_text};
+use crate::{preflight, status_text};
 
 /// A cluster that no other kayak changes meanwhile.
 pub struct Session<'a> {
@@ -148,7 +148,7 @@ async fn with_causes(cluster: &ClusterHandle, error: CommandError) -> CommandErr
     let checks =
         report.checks.iter().filter_map(|check| Some((check.reason.as_ref()?, check.fixes.first()?)));
     let causes: BTreeMap<_, _> = checks.chain(problems).map(|(what, fix)| (fix, what)).collect();
-    causes.into_iter().fold(error, |error, (fix, what)| error.hint(format!("{what}: `{fix}` fixes it")))
+    causes.into_iter().fold(error, |error, (fix, what)| error.remedy(what, fix.clone()))
 }
 
 /// Brings a cluster to a configuration: what `up` does.
@@ -218,27 +218,21 @@ fn joined_summary(name: &str, start: Instant) {
 }
 
 fn summary(cx: &Context, name: &str, start: Instant) -> Result<(), CommandError> {
+    // The cluster gets its own kubectl while the cache still has the bundle.
+    cx.kubectl(name)?;
+    let status = block_on(async { Ok(status::report(&cx.open(name).await?).await?) })?;
     report::note("");
-    let show = |arguments: &[&str]| -> Result<(), CommandError> {
-        report::data(&kubectl::output(cx, name, arguments)?);
-        report::data("");
-        Ok(())
-    };
-    show(&["-n", "kube-system", "get", "daemonsets,deployments"])?;
-    show(&["get", "componentstatuses"])?;
-    let etcd = block_on(async { Ok(status::report(&cx.open(name).await?).await?.etcd) })?;
-    report::data(&status_text::etcd(&etcd).join("\n"));
-    report::data("");
-    show(&["get", "nodes", "-o", "wide"])?;
+    report::all(&status_text::after_up(&status));
     let kayak = std::env::args().next().unwrap_or_else(|| "kayak".into());
-    report::note(&format!("cluster `{name}` is up ({:.1} s). Try:", start.elapsed().as_secs_f64()));
-    for command in [
-        "kubectl -n kube-system get pods",
-        "kubectl -n kube-system logs daemonset/kube-apiserver",
-        "image load app.tar",
-        "dashboard",
+    report::note(&format!("\ncluster `{name}` is up ({:.1} s). Try:", start.elapsed().as_secs_f64()));
+    for (command, purpose) in [
+        ("kubectl get pods -A", "what runs"),
+        ("kubeconfig", "use your own kubectl and Helm"),
+        ("image load app.tar", "run an image without a registry"),
+        ("dashboard", "see the cluster in a browser"),
+        ("status", "check its health"),
     ] {
-        report::note(&format!("  {kayak} {command}"));
+        report::note(&format!("  {kayak} {command:<21} # {purpose}"));
     }
     Ok(())
 }

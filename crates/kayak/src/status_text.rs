@@ -1,12 +1,14 @@
-//! Prints a status report as text: problems first, then one table per part of the cluster.
+//! Prints a status report as text: problems first, then an overview, or one table per part of the cluster.
 
 mod applications;
 mod etcd;
 mod metrics;
+mod overview;
 
 pub use applications::services;
 pub use etcd::{etcd, etcd_warnings, last_backup, megabytes, time_and_age};
 pub use metrics::metrics;
+pub use overview::{after_up, overview};
 
 use kayak_core::cluster::Role;
 use kayak_core::plan::ContainerState;
@@ -20,15 +22,19 @@ use crate::report::{table_lines, verdict};
 /// Certificates with fewer days left are reported as a problem. Usually they are renewed in the last third of their lifetime.
 const EXPIRES_SOON: i64 = 30;
 
-pub fn lines(report: &Report) -> Vec<String> {
+fn heading(report: &Report) -> Vec<String> {
     let health = if report.healthy { "healthy" } else { "unhealthy" };
     // `Report::settled` sets the duration to zero.
     let duration =
         if report.seconds > 0.0 { format!(" (checked in {:.1} s)", report.seconds) } else { String::new() };
-    let heading = vec![format!("cluster `{}` is {health}{duration}", report.cluster)];
+    vec![format!("cluster `{}` is {health}{duration}", report.cluster)]
+}
+
+/// Prints everything that the report has.
+pub fn details(report: &Report) -> Vec<String> {
     let passed = report.checks.iter().filter(|check| check.holds == Some(true));
     let sections = [
-        heading,
+        heading(report),
         problems(report),
         nodes(&report.nodes),
         etcd(&report.etcd),
@@ -38,9 +44,14 @@ pub fn lines(report: &Report) -> Vec<String> {
         components(&report.components),
         user_pods(&report.nodes),
         applications::storage(&report.applications.storage),
+        report.disks.iter().map(|it| it.disk.to_string()).collect(),
         services(&report.applications.services),
         passed.map(check).chain(first_to_expire(&report.certificates)).collect(),
     ];
+    separated(sections)
+}
+
+fn separated(sections: impl IntoIterator<Item = Vec<String>>) -> Vec<String> {
     sections.into_iter().filter(|section| !section.is_empty()).collect::<Vec<_>>().join(&String::new())
 }
 
@@ -73,7 +84,7 @@ fn failed(checks: &[CheckReport]) -> impl Iterator<Item = String> {
         };
         let since = first.since.as_ref().map(|since| format!(", since {since}")).unwrap_or_default();
         let reason = first.reason.as_ref().map(|reason| format!("{reason}{since}{fixes}"));
-        verdict(&format!("{}{more}", first.text), first.holds, reason.as_deref())
+        verdict(&format!("{}{more}", first.outcome()), first.holds, reason.as_deref())
     })
 }
 

@@ -43,6 +43,29 @@ pub enum Check {
 }
 
 impl Check {
+    /// Says that the condition is not met. [`fmt::Display`] says that it is.
+    pub fn failure(&self) -> String {
+        match self {
+            Self::UnitsReady(node) => format!("containerd or kubelet is down on `{node}`"),
+            Self::Member(node) => format!("etcd on `{node}` is not a healthy member"),
+            Self::MemberUpdated(node) => format!("etcd on `{node}` is not up to date"),
+            Self::ApiServes => "the API does not answer".into(),
+            Self::RolledOut(id) => format!("{id} is not rolled out"),
+            Self::SelfHostedInstance { node, component } => {
+                format!("no self-hosted {component} is ready on `{node}`")
+            }
+            Self::Answers(component) => format!("no self-hosted {component} answers"),
+            Self::TemporaryServes(node) => format!("the temporary control plane is not ready on `{node}`"),
+            Self::TemporaryGone(node) => format!("the temporary control plane is still on `{node}`"),
+            Self::CheckpointsIdle(node) => format!("the control plane on `{node}` is degraded"),
+            Self::Absent(id) => format!("{id} still exists"),
+            Self::Registered(node) => format!("node `{node}` is not registered"),
+            Self::NodeUpdated(node) => format!("node `{node}` does not run its new programs"),
+            Self::PodsRestarted(node) => format!("the system pods of `{node}` do not run again"),
+            Self::NodeReady(node) => format!("node `{node}` is not Ready"),
+        }
+    }
+
     /// The node that the check is about.
     pub fn node(&self) -> Option<&str> {
         match self {

@@ -7,8 +7,9 @@ use super::{Assignment, Endpoints, Host, Mode, Node, Port, Service, UNCHECKED};
 use crate::ports::{self, NODE_PORTS};
 
 /// Ends the reason of a Service that cannot share an address.
-const REMEDY: &str =
-    "choose another port, or give each Service an address with `network.loadBalancer.addresses`";
+const REMEDY: &str = "choose another port";
+/// Follows [`REMEDY`], except with `network.publish`, which excludes this setting.
+const OWN_ADDRESSES: &str = ", or give each Service an address with `network.loadBalancer.addresses`";
 
 #[derive(Debug, Clone, Default)]
 pub struct Facts {
@@ -32,7 +33,9 @@ pub fn assign<'a>(mode: &Mode, services: &'a [Service], facts: &Facts) -> Vec<As
             |addresses| Ok(Assignment::Ready { addresses, node: Some(entry(service, facts)?) });
         let assignment = match mode {
             Mode::Disabled => Ok(Assignment::Unassigned),
-            Mode::Nodes => can_share(service, &done).and_then(|()| at_nodes(service, facts)),
+            Mode::Nodes => can_share(service, &done)
+                .and_then(|()| at_nodes(service, facts))
+                .map_err(|reason| if reason.ends_with(REMEDY) { reason + OWN_ADDRESSES } else { reason }),
             Mode::Pool(pool) => from_pool(pool, service, services, &done, facts).and_then(through_a_node),
             Mode::Publish(_) => can_share(service, &done)
                 .and_then(|()| at_machine(service, &facts.machine))

@@ -46,6 +46,15 @@ impl From<Verdict> for Finding {
 pub(super) const REJECTED: &str = "the API rejects its pods";
 
 impl CheckReport {
+    /// Says what was found: that the check holds, that it fails, or that neither is known.
+    pub fn outcome(&self) -> String {
+        match self.holds {
+            Some(true) => self.text.clone(),
+            Some(false) => self.check.failure(),
+            None => format!("unknown whether {}", self.text),
+        }
+    }
+
     /// Whether a problem explains the failure.
     pub fn has_problem(&self) -> bool {
         self.reason.as_ref().is_some_and(|reason| reason.split("; ").all(|part| part.ends_with(REJECTED)))

@@ -291,7 +291,7 @@ impl Drills<'_> {
         });
         let timeline = Timeline { held, ..waited? };
         if let Ok(Err(error)) = repaired {
-            report::note(&report::verdict("the repair succeeds", Some(false), Some(&error.line())));
+            report::note(&report::verdict("the repair failed", Some(false), Some(&error.line())));
         }
         progress.done_if("what broke works again", timeline.back);
         progress.done_if("the cluster is healthy", timeline.well);
@@ -316,7 +316,7 @@ impl Drills<'_> {
             let back = drill::restored(&cluster, target, injected, self.timeout, &report).await;
             if let Err(late) = &back {
                 let reason = late.to_string();
-                report::note(&report::verdict("what broke works again", Some(false), Some(&reason)));
+                report::note(&report::verdict("what broke does not work again", Some(false), Some(&reason)));
             }
             let back = back.ok().map(|()| at.elapsed().as_secs_f64());
             let healthy = drill::healthy(&cluster, &mut injected.pods, self.timeout, &report).await?;

@@ -10,9 +10,11 @@ use kayak_engine::status::{self, Report};
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
 use crate::report::{self, Output, Screen};
-use crate::status_text::{lines, metrics};
+use crate::status_text::{details, metrics, overview};
 
-/// Show the health of the cluster: nodes, etcd, components, certificates, and every check
+/// Show the health of the cluster: problems, nodes, etcd, disks and Services
+///
+/// `--verbose` adds etcd's members, load balancers, components, certificates, and every check.
 ///
 /// Works with nodes or the API down: kayak asks each node and its container runtime directly, with a timeout.
 /// Unknown values are shown as `?` (null in JSON), with the reason. Exits with 0 if the cluster is healthy, else with 1.
@@ -32,7 +34,10 @@ pub struct StatusArgs {
     metrics: bool,
 }
 
-pub fn run(cx: &Context, args: &StatusArgs) -> Result<ExitCode, CommandError> {
+type Lines = fn(&Report) -> Vec<String>;
+
+pub fn run(cx: &Context, args: &StatusArgs, is_verbose: bool) -> Result<ExitCode, CommandError> {
+    let lines: Lines = if is_verbose { details } else { overview };
     let exists =
         cx.dirs.clusters().iter().any(|name| cx.cluster.as_ref().is_none_or(|chosen| chosen == name));
     // Only root sees whether this machine has a cluster there.
@@ -49,11 +54,11 @@ pub fn run(cx: &Context, args: &StatusArgs) -> Result<ExitCode, CommandError> {
             report::all(&metrics(&status::report(&cluster).await?));
             return Ok(ExitCode::SUCCESS);
         }
-        if args.watch { Box::pin(watch(cx, &cluster)).await } else { once(cx, &cluster).await }
+        if args.watch { Box::pin(watch(cx, &cluster, lines)).await } else { once(cx, &cluster, lines).await }
     })
 }
 
-async fn once(cx: &Context, cluster: &ClusterHandle) -> Result<ExitCode, CommandError> {
+async fn once(cx: &Context, cluster: &ClusterHandle, lines: Lines) -> Result<ExitCode, CommandError> {
     let report = status::report(cluster).await?;
     match cx.output {
         Output::Json => report::json(&report)?,
@@ -67,7 +72,7 @@ async fn once(cx: &Context, cluster: &ClusterHandle) -> Result<ExitCode, Command
     Ok(exit_code(&report))
 }
 
-async fn watch(cx: &Context, cluster: &ClusterHandle) -> Result<ExitCode, CommandError> {
+async fn watch(cx: &Context, cluster: &ClusterHandle, lines: Lines) -> Result<ExitCode, CommandError> {
     let mut reports = std::pin::pin!(status::watch(cluster)?);
     let mut screen = Screen::default();
     let mut code = ExitCode::SUCCESS;

@@ -1,10 +1,12 @@
 use std::collections::BTreeMap;
 
 use kayak_core::cluster::Role;
+use kayak_core::disk::Disk;
 use kayak_core::fix::Fix;
 use kayak_core::node::UserPodStatus;
 use kayak_core::plan::{Check, ContainerState};
-
+use kayak_core::services::{Assignment, Summary};
+use kayak_engine::disks::DiskReport;
 use kayak_engine::status::{EtcdReport, MemberReport};
 
 use super::*;
@@ -98,6 +100,7 @@ fn report() -> Report {
             days: Some(364),
             reason: None,
         }],
+        disks: Vec::new(),
         seconds: 0.25,
     }
 }
@@ -112,8 +115,8 @@ fn problems_come_first_and_unknown_values_are_question_marks() {
 cluster `lab` is unhealthy (checked in 0.2 s)
 
 ✗ webhook `a` rejects requests (since 2026-01-01T12:00:00Z): `kayak kubectl delete b` fixes it
-? node `controller-1` is Ready: the API did not answer
-✗ containerd and kubelet run on `controller-1`: containerd exited
+? unknown whether node `controller-1` is Ready: the API did not answer
+✗ containerd or kubelet is down on `controller-1`: containerd exited
 
 NODE          STATE    READY  ROLE        ADDRESS   KUBELET  CONTAINERD
 controller-0  running  yes    controller  10.0.0.2  v1.36.3  ?
@@ -134,7 +137,7 @@ VIRTUAL ADDRESS  NODE
 
 ✓ the API answers
 ✓ certificates are valid; `admin` expires first, in 364 days, on 2027-11-21";
-    assert_eq!(plain(&lines(&report())), expected);
+    assert_eq!(plain(&details(&report())), expected);
 }
 
 #[test]
@@ -147,7 +150,7 @@ fn checks_with_one_cause_share_a_line() {
     let text = plain(&problems(&report)[1..]);
     assert_eq!(
         text,
-        "✗ containerd and kubelet run on `controller-1` (and 2 more checks): containerd exited, since \
+        "✗ containerd or kubelet is down on `controller-1` (and 2 more checks): containerd exited, since \
              2026-01-01T12:00:00Z"
     );
 }
@@ -163,7 +166,7 @@ fn checkpoints_of_user_pods_are_listed() {
     };
     let user_pods = [("home/disk", UserPodStatus::default()), ("home/web-0", checkpointed)];
     report.nodes[1].user_pods = user_pods.map(|(pod, status)| (pod.to_owned(), status)).into();
-    let text = plain(&lines(&report));
+    let text = plain(&details(&report));
     let expected = "
 CHECKPOINTED POD  NODE          CHECKPOINT  OF     STATE
 home/disk         controller-1  none               idle
@@ -177,7 +180,7 @@ fn almost_full_database_is_one_problem() {
     let mut report = report();
     let mut text = |used| {
         report.etcd.members.iter_mut().for_each(|member| member.quota_used = Some(used));
-        plain(&lines(&report))
+        plain(&details(&report))
     };
     assert!(!text(80).contains("quota"));
     assert_eq!(text(81).matches("✗ etcd's database uses 81 % of its quota: ").count(), 1);
@@ -188,8 +191,52 @@ fn certificates_that_expire_soon_are_problems() {
     let mut report = report();
     let expires = |days| CertificateReport { days: Some(days), ..report.certificates[0].clone() };
     report.certificates = vec![expires(-1), expires(29), expires(30)];
-    let text = plain(&lines(&report));
+    let text = plain(&details(&report));
     assert!(text.contains("✗ certificate `admin`: expired on 2027-11-21"), "{text}");
     assert!(text.contains("✗ certificate `admin`: expires in 29 days, on 2027-11-21"), "{text}");
     assert!(!text.contains("certificates are valid"), "{text}");
+}
+
+fn disk(available: u64) -> DiskReport {
+    let disk = Disk { path: "/var/lib/kayak".into(), capacity: 50_000_000_000, available, ..Disk::default() };
+    DiskReport { level: disk.level(), disk, has_nodes: true }
+}
+
+#[test]
+fn healthy_cluster_fits_one_screen() {
+    let mut report =
+        Report { healthy: true, problems: Vec::new(), disks: vec![disk(20_000_000_000)], ..report() };
+    report.checks.truncate(1);
+    report.nodes.truncate(1);
+    let expected = "\
+cluster `lab` is healthy (checked in 0.2 s)
+
+NODE          STATE    READY  ROLE        ADDRESS   KUBELET
+controller-0  running  yes    controller  10.0.0.2  v1.36.3
+
+etcd: 2 of 2 members are healthy, `controller-0` leads
+virtual address: 10.0.0.250 on `controller-0`
+disk: `/var/lib/kayak` has 20.0 GB of 50.0 GB free
+last backup: none; see `kayak backup --help`
+checks: 1 of 1 pass; `kayak status --verbose` shows everything";
+    assert_eq!(plain(&overview(&report)), expected);
+
+    let service =
+        Summary { name: "long".repeat(20), ports: vec!["80/tcp".into()], assignment: Assignment::Unassigned };
+    report.applications.warnings.push("a warning".into());
+    for (nodes, services) in [(1, 40), (6, 3), (40, 0), (40, 40)] {
+        report.nodes = vec![report.nodes[0].clone(); nodes];
+        report.applications.services = vec![service.clone(); services];
+        let lines = overview(&report);
+        assert!(lines.len() < 24 && lines.iter().all(|line| line.chars().count() <= 80), "{}", plain(&lines));
+    }
+}
+
+#[test]
+fn full_disk_is_shown_instead_of_its_consequences() {
+    let mut report = Report { disks: vec![disk(0)], ..report() };
+    report.problems[0] = Problem { what: "the disk is full".into(), since: None, fix: None };
+    let text = plain(&overview(&report));
+    assert!(text.contains("\n✗ the disk is full\n  2 more problems may follow from that\n"), "{text}");
+    assert!(plain(&details(&report)).contains("containerd exited"));
 }

@@ -97,8 +97,8 @@ pub fn temporary_control_plane_stays_until_the_next_up() {
     for component in ["kube-apiserver", "kube-controller-manager", "kube-scheduler"] {
         assert!(pods.contains(&format!("pod/temporary-{component}-controller-0")), "{pods}");
     }
-    let status = cluster.expect(1, &["status"], &["the temporary control plane is gone"]);
-    let check = status.lines().find(|line| line.contains("the temporary control plane is gone")).unwrap();
+    let status = cluster.expect(1, &["status"], &["the temporary control plane is still on"]);
+    let check = status.lines().find(|line| line.contains("the temporary control plane is still on")).unwrap();
     assert!(check.starts_with('✗') && check.ends_with("(`kayak up` fixes it)"), "{check}");
     cluster.up();
     assert_recovered(&cluster, &objects);

@@ -6,6 +6,7 @@ use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use kayak_core::paths::DISK_RESERVE;
 use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
 
@@ -32,6 +33,13 @@ pub fn wait_until_healthy(cluster: &Cluster) {
 pub fn status_of_healthy_cluster_is_complete(cluster: &Cluster) {
     let (report, healthy) = cluster.status();
     assert!(healthy && report["healthy"] == true && failing_checks(&report).is_empty(), "{report}");
+    let text = cluster.kayak(&["status"]);
+    // Warnings, such as that of a nearly full disk, are not cut.
+    let fits = |line: &str| line.chars().count() <= 80 || line.starts_with('!');
+    assert!(text.lines().count() < 24 && text.lines().all(fits) && text.contains(FIRST), "{text}");
+    cluster.expect(0, &["status", "--verbose"], &["kube-apiserver", "RAFT INDEX", "✓ the API answers"]);
+    assert_eq!(report["disks"][0]["has_nodes"], true, "{report}");
+    assert_eq!(cluster.shell(FIRST, &["stat", "--format=%s", DISK_RESERVE]).trim(), (256 << 20).to_string());
     let node = &report["nodes"][0];
     assert!(node["kubelet"].as_str().unwrap().starts_with("v1."), "{node}");
     assert!(node["ready"] == true && node["containerd"].is_string(), "{node}");

@@ -143,7 +143,7 @@ pub fn claims_load_balancers_and_metrics_work_by_default(cluster: &Cluster) {
     assert!(eventually("the load balancer", || web::fetch(&address)).contains("started"));
     cluster.expect(
         0,
-        &["status"],
+        &["status", "--verbose"],
         &["not enforced (default/deny)", "`default/ssh` has no address", "CAPACITY"],
     );
     cluster.expect(0, &["audit"], &["default/notes", "80/tcp"]);

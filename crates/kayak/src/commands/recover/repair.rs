@@ -28,10 +28,11 @@ pub fn run(cx: &Context, name: &str, yes: bool, args: &RunArgs) -> Result<ExitCo
     let mut found = block_on(async { Ok(status::report(&cx.open(name).await?).await?) })?;
     while !found.healthy {
         let is_first = tried.is_empty();
-        let chosen = fix::next(&fixes(&found), &mut tried);
+        let (known, failed) = (fixes(&found), tried.clone());
+        let chosen = fix::next(&known, &mut tried);
         match cx.output {
             Output::Json => report::json(&found)?,
-            Output::Text => report::all(&status_text::problems(&found)),
+            Output::Text => report::all(&status_text::problems(&without(found.clone(), &failed))),
         }
         if chosen.is_empty() {
             // Some problems end by themselves: agents free space in a full etcd, and restart what hangs.
@@ -64,6 +65,17 @@ pub fn run(cx: &Context, name: &str, yes: bool, args: &RunArgs) -> Result<ExitCo
         report::note(&format!("cluster `{name}` is healthy"));
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Removes the fixes that have not helped from a report.
+fn without(mut report: Report, failed: &BTreeSet<Fix>) -> Report {
+    for problem in &mut report.problems {
+        problem.fix.take_if(|fix| failed.contains(fix));
+    }
+    for check in &mut report.checks {
+        check.fixes.retain(|fix| !failed.contains(fix));
+    }
+    report
 }
 
 /// Suspends the webhooks of a configuration, and says what lets them return.

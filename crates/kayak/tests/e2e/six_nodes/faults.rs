@@ -169,7 +169,7 @@ pub fn clients_leave_a_hung_api_server_within_seconds(cluster: &Cluster) {
             slowest = slowest.max(command.elapsed());
         }
         assert_within("the slowest kubectl beside a hung API server", slowest, Duration::from_secs(4));
-        cluster.expect(1, &["status"], &["✓ the API answers"]);
+        cluster.expect(1, &["status", "--verbose"], &["✓ the API answers"]);
         kill_process(api_server, Signal::CONT).unwrap();
         start
     });

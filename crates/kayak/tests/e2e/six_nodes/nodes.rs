@@ -19,19 +19,20 @@ pub fn up_ends_when_all_configured_nodes_work(cluster: &Cluster) {
     let start = Instant::now();
     let summary = cluster.kayak(&["up"]);
     assert_within("the second `up`", start.elapsed(), Duration::from_secs(5));
-    let has = |name: &str, states: &[&str]| {
+    let has = |text: &str, name: &str, states: &[&str]| {
         let is_listed =
             |line: &str| line.starts_with(name) && states.iter().any(|state| line.contains(state));
-        assert!(summary.lines().any(is_listed), "{name} is not {states:?}: {summary}");
+        assert!(text.lines().any(is_listed), "{name} is not {states:?}: {text}");
     };
-    for component in ["controller-manager", "scheduler", "etcd-0"] {
-        has(component, &[" Healthy "]);
+    for component in ["kube-controller-manager", "kube-scheduler", "etcd"] {
+        has(&summary, component, &[" 3 "]);
     }
     for node in nodes() {
-        has(node, &[" Ready "]);
+        has(&summary, node, &[" running  yes "]);
     }
+    let members = cluster.kayak(&["etcd", "members"]);
     for node in CONTROLLERS {
-        has(node, &[" leader ", " follower "]);
+        has(&members, node, &[" leader ", " follower "]);
     }
     wait_until_complete(cluster);
 

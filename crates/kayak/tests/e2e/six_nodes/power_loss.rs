@@ -56,7 +56,7 @@ pub fn recover_rebuilds_etcd_after_two_controllers_are_lost(cluster: &Cluster) {
     eventually("the report of the lost majority", || {
         let output = cluster.command(&["status"]).output().unwrap();
         let status = String::from_utf8_lossy(&output.stdout).into_owned();
-        let line = "✗ etcd on `controller-0` is a voting member:";
+        let line = "✗ etcd on `controller-0` is not a healthy member:";
         if status.lines().any(|it| it.starts_with(line)) { Ok(()) } else { Err(status) }
     });
     for node in lost {
