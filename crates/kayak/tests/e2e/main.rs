@@ -19,6 +19,7 @@ mod cluster;
 mod conformance;
 mod control_plane;
 mod diagnostics;
+mod disks;
 mod drill;
 mod edited_assets;
 mod edits;
@@ -193,6 +194,10 @@ const ONE_NODE_SOAK: Scenarios<stage::OnCluster> = scenarios![
 const OWN_CLUSTER_SOAK: Scenarios<fn()> = scenarios![
     // `tests/simulator` changes every setting, and `control_plane::` and `node::` some on a real node.
     settings::settings_take_effect,
+    // Unit tests in `kayak-core/src/disk.rs`, and in `disk.rs` and `volumes.rs` of kayak-agent.
+    disks::full_disk_is_named_and_stops_no_control_plane,
+    // `six_nodes::nodes::up_ends_…` checks the taint of controllers.
+    settings::first_worker_strands_no_volume,
     // `edits::` changes objects and files of the shared cluster.
     edited_assets::start_applies_edited_assets_and_explains_a_failing_check,
     // `host_network` has IPv6 as its primary family.

@@ -199,3 +199,26 @@ fn assert_taints_follow_the_configuration(cluster: &Cluster) {
     assert_eq!(up_with(""), "");
     assert_plan_is_empty(cluster);
 }
+
+pub fn first_worker_strands_no_volume() {
+    let cluster = Cluster::new("e2e-growth", 37, "");
+    let wait_for_page = |expected: &str| {
+        cluster.wait_for(&["exec", "notes-0", "--", "cat", "/data/index.html"], |page| page == expected);
+    };
+    cluster.up();
+    cluster.load_web_image();
+    cluster.apply(crate::workloads::NOTES);
+    wait_for_page("started\n");
+    cluster.kayak(&["node", "add"]);
+    cluster.kubectl(&["delete", "pod", "notes-0"]);
+    wait_for_page("started\nstarted\n");
+    cluster.kubectl(&["run", "new", "--image", crate::image::WEB]);
+    cluster.wait_for(&["get", "pod", "new", "-o", "jsonpath={.spec.nodeName}"], |node| node == "worker-0");
+
+    cluster.write_config(&(cluster.read_config() + "workers: 1\ncontrollersRunPods: false\n"));
+    cluster.up();
+    cluster.kubectl(&["delete", "pod", "notes-0"]);
+    crate::cluster::until_printed("`controllersRunPods: false` keeps pods off", || {
+        cluster.command(&["status"])
+    });
+}
