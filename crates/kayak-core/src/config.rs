@@ -91,7 +91,7 @@ pub struct Config {
     /// controller, for example for their volume, run there. With `false`, only pods that tolerate the taint
     /// `node-role.kubernetes.io/control-plane` start on controllers.
     #[serde(skip_serializing_if = "Clone::clone")]
-    #[schemars(example = false)]
+    #[schemars(example = true)]
     pub controllers_run_pods: bool,
     /// What runs the nodes of a cluster without `machines`.
     #[serde(skip_serializing_if = "is_default")]

@@ -3,6 +3,7 @@ use std::process::ExitCode;
 use crate::context::Context;
 use crate::error::CommandError;
 use crate::kubectl::{self, KubectlError};
+use crate::{disks, report};
 
 /// Run the bundle's kubectl as the cluster's administrator
 #[derive(clap::Args)]
@@ -25,7 +26,9 @@ pub fn run(cx: &Context, args: &KubectlArgs) -> Result<ExitCode, CommandError> {
     }
     // kubectl replaces this process, and only says that the API does not answer. Other machines would be too slow to ask.
     if cx.machines().is_none() {
-        crate::disks::full(cx).iter().for_each(|full| crate::report::note(&format!("warning: {full}")));
+        for full in disks::full(cx) {
+            report::note(&format!("warning: {full}"));
+        }
     }
     Ok(cx.hand_over(kubectl::command(cx, &name, &args.arguments)?).map_err(KubectlError::Run)?)
 }
