@@ -38,7 +38,7 @@ pub enum Level {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error(
-    "not enough disk space to {purpose}: {disk}, and needs {}, of which {} stay free",
+    "not enough disk space to {purpose}: {disk}; {} are needed, and {} must stay free",
     size(*.needed),
     size(*.margin)
 )]
@@ -107,7 +107,7 @@ pub fn require(purpose: &str, needs: &[(Disk, u64)]) -> Result<(), NoSpace> {
             return Err(NoSpace {
                 purpose: purpose.into(),
                 disk: disk.to_string(),
-                needed: needed.saturating_add(disk.margin()),
+                needed: needed.max(MIB),
                 margin: disk.margin(),
             });
         }
@@ -156,7 +156,7 @@ mod tests {
         assert_eq!(require("restore", &[one()]), Ok(()));
         assert_eq!(
             require("restore", &[one(), one()]).unwrap_err().to_string(),
-            "not enough disk space to restore: `/data` has 190 MB of 400 MB free, and needs 220 MB, of which 20 MB stay free"
+            "not enough disk space to restore: `/data` has 190 MB of 400 MB free; 200 MB are needed, and 20 MB must stay free"
         );
         let remote = Disk { machine: Some("shed".into()), ..one().0 };
         let other = Disk { device: 1, ..one().0 };

@@ -31,6 +31,8 @@ pub fn init_logging(verbose: u8) {
         .with_writer(std::io::stderr)
         .with_ansi(AutoStream::choice(&std::io::stderr()) != ColorChoice::Never)
         .with_target(false)
+        // It would report a failed write with `eprintln!`, which panics if the log is on a full disk.
+        .log_internal_errors(false)
         .init();
 }
 

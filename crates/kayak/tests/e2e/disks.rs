@@ -3,6 +3,9 @@
 use std::path::PathBuf;
 use std::process::Command;
 
+use kayak_core::paths::DISK_RESERVE;
+use rustix::process::{Signal, kill_process};
+
 use crate::backup::Vault;
 use crate::cluster::{Cluster, FIRST, empty_directory, eventually, scratch, succeed, until_printed};
 use crate::image;
@@ -37,6 +40,12 @@ impl Disk {
         self.free();
         let length = (self.available() - bytes).to_string();
         succeed(Command::new("fallocate").args(["--length", &length]).arg(self.0.join("other-files")));
+    }
+
+    fn take_rest(&self) {
+        let mut file = std::fs::OpenOptions::new().append(true).open(self.0.join("other-files")).unwrap();
+        let error = std::io::copy(&mut std::io::repeat(0), &mut file).unwrap_err();
+        assert_eq!(error.kind(), std::io::ErrorKind::StorageFull);
     }
 
     fn free(&self) {
@@ -87,6 +96,16 @@ pub fn full_disk_is_named_and_stops_no_control_plane() {
         if disk.available() > 200 * MIB { Ok(()) } else { Err(format!("{} bytes", disk.available())) }
     });
     assert_eq!(cluster.containers_started()["etcd-controller-0"], before["etcd-controller-0"]);
+    disk.free();
+    wait_until_healthy(&cluster);
+
+    // Another program takes the reserve too, and etcd ends.
+    disk.leave_free(100 * MIB);
+    cluster.shell(FIRST, &["rm", DISK_RESERVE]);
+    disk.take_rest();
+    kill_process(cluster.process(FIRST, "etcd"), Signal::KILL).unwrap();
+    let printed = until_printed("etcd: 0 of 1", || cluster.command(&["status"]));
+    assert!(printed.contains("✗ the disk is full"), "{printed}");
     disk.free();
     wait_until_healthy(&cluster);
 

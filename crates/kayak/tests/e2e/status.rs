@@ -38,6 +38,8 @@ pub fn status_of_healthy_cluster_is_complete(cluster: &Cluster) {
     let fits = |line: &str| line.chars().count() <= 80 || line.starts_with('!');
     assert!(text.lines().count() < 24 && text.lines().all(fits) && text.contains(FIRST), "{text}");
     cluster.expect(0, &["status", "--verbose"], &["kube-apiserver", "RAFT INDEX", "✓ the API answers"]);
+    // The log of an agent on a full disk.
+    succeed(cluster.command(&["-v", "plan"]).stderr(File::create("/dev/full").unwrap()));
     assert_eq!(report["disks"][0]["has_nodes"], true, "{report}");
     assert_eq!(cluster.shell(FIRST, &["stat", "--format=%s", DISK_RESERVE]).trim(), (256 << 20).to_string());
     let node = &report["nodes"][0];
