@@ -16,7 +16,7 @@ use time::OffsetDateTime;
 
 use crate::args::RunArgs;
 use crate::configuration::{Configuration, Rendering};
-use crate::context::{Context, block_on};
+use crate::context::{Context, block_on, images};
 use crate::error::CommandError;
 use crate::joined::JoinedController;
 use crate::session::{Session, apply, bring_up_kept};
@@ -82,7 +82,17 @@ pub fn run(cx: &Context, args: &ResumeArgs) -> Result<ExitCode, CommandError> {
             kept.config.join.then(|| format!("configmap/{CONTROLLERS_CONFIG_MAP}")).into_iter().collect();
         return apply(cx, &configuration, Named { revert, ..Named::default() }, None, &args.run);
     }
-    bring_up_kept(cx, &directory, &Named::keeping_programs(), &args.run)
+    bring_up_kept(cx, &directory, &Named::keeping_programs(), &args.run).map_err(|error| {
+        if has_images_of_this_kayak(kept) {
+            return error;
+        }
+        error.hint("the cluster has the images of another version of kayak: `kayak up` starts it with those of this version")
+    })
+}
+
+fn has_images_of_this_kayak(cluster: &Cluster) -> bool {
+    let own = images(cluster.config.kubernetes.as_deref());
+    own.is_ok_and(|own| cluster.images.has_tags_of(&own.used_by(&cluster.config)))
 }
 
 /// Returns the cluster with the settings and controllers that its node knew last, and with the new addresses of `peers`.

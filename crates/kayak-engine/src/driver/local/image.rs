@@ -28,7 +28,7 @@ pub(crate) fn unpack(bundle: &Bundle, cache: &Utf8Path, image: &str) -> Result<S
 }
 
 /// Unpacks an image for a cluster, if necessary. Returns the name of its directory. `before` is the image's directory of
-/// an earlier run, which is used if the bundle was deleted.
+/// an earlier run, which is used if the bundle was deleted or is that of another kayak.
 pub(crate) fn provide(
     paths: &Paths,
     cluster: &str,
@@ -36,8 +36,9 @@ pub(crate) fn provide(
     before: Option<String>,
 ) -> Result<String, LocalError> {
     let bundle = match (Bundle::open(&paths.cache.join("bundle")), before) {
+        (Ok(bundle), _) if bundle.image(image).is_some() => bundle,
+        (_, Some(root)) if paths.roots(cluster).join(&root).is_dir() => return Ok(root),
         (Ok(bundle), _) => bundle,
-        (Err(_), Some(root)) if paths.roots(cluster).join(&root).is_dir() => return Ok(root),
         (Err(source), _) => return Err(LocalError::Bundle(source)),
     };
     let name = unpack(&bundle, &paths.cache, image)?;
@@ -73,5 +74,28 @@ pub(crate) fn readable<T: DeserializeOwned>(path: &Utf8Path) -> Result<Option<T>
             Ok(None)
         }
         read => read,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cluster_keeps_its_image_if_the_cache_lacks_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name| Utf8Path::from_path(directory.path()).unwrap().join(name);
+        let paths = Paths { state: path("state"), run: path("run"), cache: path("cache") };
+        fs_err::create_dir_all(paths.roots("home").join("kept")).unwrap();
+        let provided = |before: &str| provide(&paths, "home", "kayak.local/node:v1.0.0", Some(before.into()));
+        assert_eq!(provided("kept").unwrap(), "kept");
+        assert!(matches!(provided("deleted"), Err(LocalError::Bundle(_))));
+
+        fs_err::create_dir_all(path("cache/bundle")).unwrap();
+        let index =
+            r#"{"schemaVersion":2,"mediaType":"application/vnd.oci.image.index.v1+json","manifests":[]}"#;
+        fs_err::write(path("cache/bundle/index.json"), index).unwrap();
+        assert_eq!(provided("kept").unwrap(), "kept");
+        assert!(matches!(provided("deleted"), Err(LocalError::NoImage { .. })));
     }
 }

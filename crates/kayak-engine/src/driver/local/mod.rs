@@ -93,8 +93,12 @@ impl Local {
     }
 
     /// Gives a node the images of the bundle, if they were prepared.
-    async fn provide_images(&self, node: &NodeId) -> Result<(), Cause> {
+    async fn provide_images(&self, NodeSpec { id: node, image, .. }: &NodeSpec) -> Result<(), Cause> {
         let Some(store) = self.store.get() else { return Ok(()) };
+        // The bundle of another kayak would let the kubelet delete images that the cluster still uses.
+        if self.bundle().is_ok_and(|bundle| bundle.image(image).is_none()) {
+            return Ok(());
+        }
         let var = self.paths.persistent(node, "/var".into());
         let has_images = store.link_into(var.clone()).await?;
         if !has_images && self.node_state(node).await? != ContainerState::Running {
@@ -243,7 +247,7 @@ impl Driver for Local {
     async fn create(&self, node: &NodeSpec) -> Result<(), DriverError> {
         let name = &node.id.name;
         self.create_node(node).await.map_err(failed("create node", name))?;
-        self.provide_images(&node.id).await.map_err(failed("copy the images to node", name))
+        self.provide_images(node).await.map_err(failed("copy the images to node", name))
     }
 
     async fn update(&self, node: &NodeSpec) -> Result<(), DriverError> {
