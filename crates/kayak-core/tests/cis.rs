@@ -120,6 +120,56 @@ fn podsecurity_setting_decides_what_namespaces_enforce() {
     assert_eq!(results("podSecurity: restricted"), [Verdict::Pass; 3]);
 }
 
+#[test]
+fn namespace_that_allows_more_than_the_setting_is_not_excused() {
+    let unexplained = |setting: &str, label: &str| {
+        let mut facts = with_namespace(facts(&format!("podSecurity: {setting}")));
+        let metadata = json!({ "name": "lab", "labels": { "pod-security.kubernetes.io/enforce": label } });
+        add(&mut facts, &object(json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": metadata })));
+        ["5.2.2", "5.2.7"].map(|id| row(&facts, id).is_unexplained())
+    };
+    assert_eq!(unexplained("privileged", "privileged"), [false, false]);
+    assert_eq!(unexplained("baseline", "baseline"), [false, false]);
+    assert_eq!(unexplained("baseline", "privileged"), [true, true]);
+    assert_eq!(unexplained("restricted", "baseline"), [false, true]);
+}
+
+#[test]
+fn failures_with_another_cause_are_not_excused() {
+    let mut facts = with_namespace(facts(""));
+    for (user, is_unexplained) in [(0, false), (1000, true)] {
+        facts.nodes[0].files = vec![FileFact::new(kayak_core::paths::ETCD_DATA_DIR, 0o700, user, 0)];
+        let row = row(&facts, "1.1.12");
+        assert_eq!((row.result, row.is_unexplained()), (Verdict::Fail, is_unexplained));
+    }
+    let unexplained =
+        |facts: &ClusterFacts| ["1.2.11", "5.2.2", "5.2.7"].map(|id| row(facts, id).is_unexplained());
+    assert_eq!(unexplained(&facts), [false; 3]);
+    for process in &mut facts.nodes[0].processes {
+        process.flags.insert("disable-admission-plugins".into(), "PodSecurity".into());
+    }
+    assert_eq!(unexplained(&facts), [false, true, true]);
+    facts.nodes[0].processes.retain(|process| process.program != "kube-apiserver");
+    assert_eq!(unexplained(&facts), [true; 3]);
+}
+
+#[test]
+fn every_spelling_of_zero_and_false_is_understood() {
+    for (value, expected) in
+        [("0", "fail"), ("0s", "fail"), ("0h0m0.0s", "fail"), ("4h0m0s", "pass"), ("0.5s", "pass")]
+    {
+        let facts = facts(&format!("kubelet: {{ config: {{ streamingConnectionIdleTimeout: '{value}' }} }}"));
+        assert_eq!(row(&facts, "4.2.5").result.to_string(), expected, "{value}");
+    }
+    let mut facts = facts("");
+    for process in &mut facts.nodes[0].processes {
+        process.flags.extend(
+            [("auto-tls", "1"), ("profiling", "False")].map(|(flag, value)| (flag.into(), value.into())),
+        );
+    }
+    assert_eq!(["2.3", "1.2.15"].map(|id| row(&facts, id).result), [Verdict::Fail, Verdict::Pass]);
+}
+
 fn with_namespace(mut facts: ClusterFacts) -> ClusterFacts {
     add(
         &mut facts,
@@ -167,7 +217,7 @@ fn rights_of_people_are_shown_and_those_of_everybody_fail() {
 #[test]
 fn reasons_are_the_documented_ones() {
     let document = include_str!("../../../docs/security.md");
-    for (id, reason) in ACCEPTED {
+    for (id, reason) in ACCEPTED.iter().flat_map(|it| it.checks.iter().map(|id| (id, it.reason))) {
         assert!(
             document.contains(&format!("| {id} | {reason} |")),
             "docs/security.md lacks: | {id} | {reason} |"

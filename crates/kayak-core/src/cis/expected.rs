@@ -19,6 +19,8 @@ pub(super) enum Expected {
     Positive,
     /// Zero or not set.
     Zero,
+    /// A duration such as `4h0m0s` that is not zero, or not set.
+    Lasting,
     /// A number or not set.
     Number,
     /// A loopback address with or without a port, or not set.
@@ -48,18 +50,28 @@ impl Expected {
         match self {
             Self::Set => value.is_some_and(|value| !value.is_empty()),
             Self::Unset => value.is_none(),
-            Self::Is(item) => value == Some(item),
-            Self::IsNot(excluded) => value != Some(excluded),
+            Self::Is(item) => value.map(boolean) == Some(item),
+            Self::IsNot(excluded) => value.map(boolean) != Some(excluded),
             Self::Has(expected) => items.any(|item| item == *expected),
             Self::HasNot(excluded) => items.all(|item| item != *excluded),
             Self::Only(allowed) => value.is_some() && items.all(|item| allowed.contains(&item)),
             Self::AtLeast(least) => number().is_some_and(|number| number >= *least),
             Self::Positive => number().is_some_and(|number| number > 0),
             Self::Zero => value.is_none_or(|value| value == "0"),
+            Self::Lasting => value.is_none_or(|value| value.contains(|digit| matches!(digit, '1'..='9'))),
             Self::Number => value.is_none() || number().is_some(),
             Self::Loopback => value.is_none_or(is_loopback),
             Self::Any => true,
         }
+    }
+}
+
+/// Go's flags have several spellings of `true` and `false`.
+fn boolean(value: &str) -> &str {
+    match value {
+        "1" | "t" | "T" | "True" | "TRUE" => "true",
+        "0" | "f" | "F" | "False" | "FALSE" => "false",
+        other => other,
     }
 }
 

@@ -1,6 +1,7 @@
 //! The checks of the CIS Kubernetes Benchmark for a running cluster. Numbers and conditions are from the benchmark, titles
 //! are not.
 
+mod accepted;
 pub(crate) mod audit_policy;
 mod control_plane;
 mod expected;
@@ -14,36 +15,13 @@ use std::fmt;
 
 use serde::Serialize;
 
+pub use self::accepted::ACCEPTED;
 use self::expected::Expected;
 pub use self::facts::{ClusterFacts, FileFact, NodeFacts, Process};
 use self::files::Files;
 
 /// The version of the benchmark.
 pub const VERSION: &str = "1.12";
-
-/// Checks that a cluster of kayak fails by design, each with the reason. `docs/security.md` has the same table.
-pub const ACCEPTED: &[(&str, &str)] = &[
-    ("1.1.12", "etcd runs as root of a container without capabilities; nodes have no user `etcd`"),
-    ("1.2.11", "a pod could not start while its registry does not answer"),
-    ("5.2.2", POD_SECURITY),
-    ("5.2.3", POD_SECURITY),
-    ("5.2.4", POD_SECURITY),
-    ("5.2.5", POD_SECURITY),
-    ("5.2.6", RESTRICTED),
-    ("5.2.7", RESTRICTED),
-    ("5.2.8", RESTRICTED),
-    ("5.2.9", RESTRICTED),
-    ("5.2.10", POD_SECURITY),
-    ("5.2.11", POD_SECURITY),
-    ("5.2.12", POD_SECURITY),
-    (
-        "5.3.1",
-        "flannel ignores network policies; with `network.provider: none` you can install a pod network that supports them",
-    ),
-];
-
-const POD_SECURITY: &str = "storage, backup and monitoring need it; `podSecurity: baseline` forbids it";
-const RESTRICTED: &str = "most public images need it; `podSecurity: restricted` forbids it";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
@@ -176,12 +154,8 @@ fn row(check: &Check, facts: &ClusterFacts) -> Row {
         Test::Custom(check) => check(facts),
         Test::Manual(question) => Outcome::new(Verdict::Manual, *question),
     };
-    let accepted = ACCEPTED.iter().find(|(id, _)| *id == check.id && verdict == Verdict::Fail);
-    Row {
-        id: check.id,
-        title: check.title,
-        result: verdict,
-        found,
-        reason: accepted.map(|(_, reason)| *reason),
-    }
+    let accepted = ACCEPTED
+        .iter()
+        .find(|it| verdict == Verdict::Fail && it.checks.contains(&check.id) && (it.applies)(facts));
+    Row { id: check.id, title: check.title, result: verdict, found, reason: accepted.map(|it| it.reason) }
 }

@@ -160,11 +160,15 @@ fn default_level(facts: &ClusterFacts, mode: &str) -> String {
     level.unwrap_or("privileged").to_owned()
 }
 
-fn pod_security(facts: &ClusterFacts) -> Outcome {
+fn admission_plugin(facts: &ClusterFacts) -> Outcome {
     let disabled = facts
         .processes("kube-apiserver")
         .map(|(node, process)| (node, process.flag("disable-admission-plugins")));
-    let outcome = Expected::HasNot("PodSecurity").check(disabled);
+    Expected::HasNot("PodSecurity").check(disabled)
+}
+
+fn pod_security(facts: &ClusterFacts) -> Outcome {
+    let outcome = admission_plugin(facts);
     let [enforced, warned] = ["enforce", "warn"].map(|mode| default_level(facts, mode));
     match outcome.verdict {
         Verdict::Pass if warned == "privileged" => {
@@ -178,29 +182,50 @@ fn pod_security(facts: &ClusterFacts) -> Outcome {
 }
 
 fn baseline(facts: &ClusterFacts) -> Outcome {
-    enforced(facts, &["baseline", "restricted"])
+    enforced(facts, "baseline")
 }
 
 fn restricted(facts: &ClusterFacts) -> Outcome {
-    enforced(facts, &["restricted"])
+    enforced(facts, "restricted")
 }
 
-/// Checks whether every namespace except the control plane's enforces one of these standards.
-fn enforced(facts: &ClusterFacts, levels: &[&str]) -> Outcome {
+/// Orders the Pod Security Standards.
+fn strictness(level: &str) -> Option<usize> {
+    ["privileged", "baseline", "restricted"].iter().position(|known| *known == level)
+}
+
+/// Returns the namespaces that enforce less than a standard, except for the control plane's.
+fn namespaces_below(facts: &ClusterFacts, level: &str) -> Vec<String> {
     let by_default = default_level(facts, "enforce");
     let is_open = |namespace: &&Value| {
         let label = namespace["metadata"]["labels"]["pod-security.kubernetes.io/enforce"].as_str();
-        namespace["metadata"]["name"] != SYSTEM && !levels.contains(&label.unwrap_or(&by_default))
+        namespace["metadata"]["name"] != SYSTEM
+            && strictness(label.unwrap_or(&by_default)) < strictness(level)
     };
-    let open: Vec<_> = facts.of("Namespace").iter().filter(is_open).map(called).collect();
+    facts.of("Namespace").iter().filter(is_open).map(called).collect()
+}
+
+/// Whether the setting `podSecurity` is below a standard, and no namespace has a label that allows even more.
+pub(super) fn is_only_default_below(facts: &ClusterFacts, level: &str) -> bool {
+    let by_default = default_level(facts, "enforce");
+    admission_plugin(facts).verdict == Verdict::Pass
+        && strictness(&by_default) < strictness(level)
+        && namespaces_below(facts, &by_default).is_empty()
+}
+
+fn enforced(facts: &ClusterFacts, level: &str) -> Outcome {
+    if admission_plugin(facts).verdict != Verdict::Pass {
+        return Outcome::new(Verdict::Fail, "Pod Security admission is not active");
+    }
+    let open = namespaces_below(facts, level);
     if open.is_empty() {
-        Outcome::new(Verdict::Pass, format!("every namespace enforces `{}`", levels[0]))
+        Outcome::new(Verdict::Pass, format!("every namespace enforces `{level}`"))
     } else {
-        Outcome::new(Verdict::Fail, format!("`{}` is not enforced in {}", levels[0], some_of(&open)))
+        Outcome::new(Verdict::Fail, format!("`{level}` is not enforced in {}", some_of(&open)))
     }
 }
 
-fn pod_network_ignores_policies(facts: &ClusterFacts) -> bool {
+pub(super) fn pod_network_ignores_policies(facts: &ClusterFacts) -> bool {
     let mut without_policies = pod_network::ALL.iter().filter(|network| !network.has_network_policies);
     without_policies.any(|network| facts.processes(network.program).next().is_some())
 }

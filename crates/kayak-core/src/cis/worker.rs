@@ -39,7 +39,7 @@ pub(super) const CHECKS: &[Check] = &[
         "idle connections are closed",
         "streaming-connection-idle-timeout",
         "/streamingConnectionIdleTimeout",
-        IsNot("0"),
+        Expected::Lasting,
     ),
     check("4.2.6", "kubelet keeps its iptables chains", Test::Custom(iptables)),
     check("4.2.7", "node name is the host name", Test::Custom(host_name)),

@@ -1,5 +1,7 @@
 //! The running cluster judged by the CIS Kubernetes Benchmark, and its audit log.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
 use crate::cluster::{Cluster, FIRST, eventually};
@@ -12,6 +14,14 @@ pub fn cis_benchmark_reports_no_unexplained_failure(cluster: &Cluster) {
     assert_eq!(checks.len(), 131, "{report}");
     let passed = checks.iter().filter(|check| check["result"] == "pass").count();
     assert!(passed >= 85, "only {passed} pass: {report}");
+    let failed =
+        checks.iter().filter(|check| check["result"] == "fail").filter_map(|check| check["id"].as_str());
+    let accepted = kayak_core::cis::ACCEPTED.iter().flat_map(|accepted| accepted.checks).copied();
+    assert_eq!(
+        failed.collect::<BTreeSet<_>>(),
+        accepted.collect(),
+        "the default cluster needs each exception"
+    );
 }
 
 pub fn audit_log_records_watches_of_secrets(cluster: &Cluster) {

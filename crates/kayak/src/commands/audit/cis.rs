@@ -69,5 +69,6 @@ fn verdict(rows: &[Row]) -> Result<ExitCode, CommandError> {
     }
     Err(CommandError::failed(format!("these checks failed: {}", failed.join(", ")))
         .hint("check the settings `components` and `kubelet` in the configuration, which `kayak config show` prints")
+        .hint("for 5.2, also check the label `pod-security.kubernetes.io/enforce` of namespaces")
         .hint("if an earlier version of kayak created the cluster, run `kayak up`"))
 }
