@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use camino::{Utf8Path, Utf8PathBuf};
+use camino::Utf8PathBuf;
 use include_dir::{Dir, include_dir};
 use serde::Deserialize;
 
@@ -240,18 +240,18 @@ impl Component {
         format!("{REGISTRY}/{}:{}", image.name, self.version)
     }
 
-    /// Returns the path, relative to the component's folder, and the content of each file that Go
+    /// Returns the path, relative to the component's folder, and the content of each file that `go build`
     /// reads.
     pub(crate) fn sources(&self) -> Vec<(Utf8PathBuf, &'static [u8])> {
         let mut files: BTreeMap<_, _> = files_below(&base(&self.name)).into_iter().collect();
         files.extend(files_below(&self.name));
-        files.remove(Utf8Path::new(DESCRIPTION));
+        files.retain(|path, _| path != DESCRIPTION && !path.as_str().ends_with("_test.go"));
         files.into_iter().collect()
     }
 }
 
 /// Returns the minor versions of Kubernetes, newest first.
-fn minors() -> Vec<&'static str> {
+pub fn minors() -> Vec<&'static str> {
     let folders = COMPONENTS.dirs().filter_map(|folder| folder.path().to_str());
     let mut minors: Vec<_> = folders.filter_map(|name| name.strip_prefix(KUBERNETES)).collect();
     minors.sort_by_key(|minor| Reverse(format!("v{minor}.0").parse::<Version>().ok()));
@@ -297,6 +297,13 @@ fn describe<T: serde::de::DeserializeOwned>(file: &str) -> Result<T, CatalogErro
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tests_are_no_sources() {
+        let skipper = Component::read("skipper".into()).unwrap();
+        let has = |name: &str| skipper.sources().iter().any(|(path, _)| path == name);
+        assert!(COMPONENTS.contains("skipper/routes_test.go") && has("routes.go") && !has("routes_test.go"));
+    }
 
     #[test]
     fn the_embedded_descriptions_are_complete() {

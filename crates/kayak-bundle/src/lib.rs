@@ -27,7 +27,7 @@ mod version;
 pub use self::archive::{ArchiveError, ImportError};
 pub use self::build::{BuildError, BuildEvent, Options, build};
 pub use self::bundle::{Bundle, Damage, DamageKind, Image, OpenError};
-pub use self::catalog::{Catalog, CatalogError, Component, ImageSpec, is_own_image};
+pub use self::catalog::{Catalog, CatalogError, Component, ImageSpec, is_own_image, minors};
 pub use self::digest::{Digest, NotADigest};
 pub use self::files::FileError;
 pub use self::transfer::{Incoming, TransferError};

@@ -23,6 +23,8 @@ mod counts;
 mod document;
 mod explain;
 mod finding;
+mod form;
+mod k3s;
 mod label;
 mod load_balancer;
 mod machines;
@@ -38,6 +40,7 @@ mod reference;
 mod registries;
 mod scalar;
 mod schema;
+mod spaces;
 #[cfg(test)]
 mod tests;
 mod vip;
@@ -263,6 +266,25 @@ impl Config {
 
     /// Parses and validates the text of a `cluster.yaml`. The error lists all findings.
     pub fn parse(text: &str) -> Result<Self, ConfigError> {
+        Self::parse_for(text, None)
+    }
+
+    /// As [`Self::parse`]. With `minors`, also refuses other versions of Kubernetes than these.
+    pub fn parse_for(text: &str, minors: Option<&[&str]>) -> Result<Self, ConfigError> {
+        Self::parse_exactly(text, minors).map_err(|error| {
+            let (replaced, mut findings) = spaces::replace_unusual(text);
+            if findings.is_empty() {
+                return error;
+            }
+            // The errors that such spaces cause are misleading.
+            findings
+                .extend(Self::parse_exactly(&replaced, minors).err().into_iter().flat_map(|it| it.findings));
+            findings.sort_by_key(Finding::position);
+            ConfigError { file: None, findings }
+        })
+    }
+
+    fn parse_exactly(text: &str, minors: Option<&[&str]>) -> Result<Self, ConfigError> {
         let refused = |findings| ConfigError { file: None, findings };
         let schema = schema();
         let schema = Subschema::root(&schema);
@@ -283,9 +305,10 @@ impl Config {
         let all_read = findings.is_empty();
         let problems = machines::expand(&mut config, &document).into_iter().chain(check::problems(&config));
         let problems = problems
+            .chain(minors.and_then(|minors| check::kubernetes(&config, minors)))
             .filter(|problem| all_read || problem.paths.iter().all(|path| document.value(path).is_some()));
         findings.extend(problems.map(|problem| explain::problem(problem, Some(&document))));
-        findings.sort_by_key(|finding| finding.place.as_ref().map(|place| (place.line, place.column)));
+        findings.sort_by_key(Finding::position);
         if findings.is_empty() { Ok(config) } else { Err(refused(findings)) }
     }
 

@@ -57,7 +57,7 @@ impl ConfigArgs {
         if let Some(path) = &self.config {
             let text =
                 if path == "-" { standard_input() } else { read(path) }.map_err(CommandError::of_usage)?;
-            let configuration = Configuration::parse(cx, counts.write_into(&text), path.as_str())?;
+            let configuration = Configuration::parse_given(cx, counts.write_into(&text), path.as_str())?;
             cx.choose(&configuration.config.name, Some(&configuration.config))?;
             return Ok(Configuration { given: true, is_from_file: true, ..configuration });
         }
@@ -77,7 +77,21 @@ impl ConfigArgs {
 impl Configuration {
     /// Parses a configuration; `place` is where it was found. `--cluster` overrides its name.
     pub fn parse(cx: &Context, text: String, place: &str) -> Result<Self, CommandError> {
-        let mut config = Config::parse(&text).map_err(|error| error.in_file(place))?;
+        Self::parse_for(cx, text, place, None)
+    }
+
+    /// As [`Self::parse`], for a file of the user. A stored configuration can name the Kubernetes of another kayak.
+    pub fn parse_given(cx: &Context, text: String, place: &str) -> Result<Self, CommandError> {
+        Self::parse_for(cx, text, place, Some(&kayak_bundle::minors()))
+    }
+
+    fn parse_for(
+        cx: &Context,
+        text: String,
+        place: &str,
+        minors: Option<&[&str]>,
+    ) -> Result<Self, CommandError> {
+        let mut config = Config::parse_for(&text, minors).map_err(|error| error.in_file(place))?;
         if let Some(name) = &cx.cluster {
             config.name.clone_from(name);
         }

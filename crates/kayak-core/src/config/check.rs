@@ -39,6 +39,13 @@ pub(super) fn problems(config: &Config) -> Vec<Problem> {
     problems
 }
 
+pub(super) fn kubernetes(config: &Config, minors: &[&str]) -> Option<Problem> {
+    let minor = config.kubernetes.as_deref().filter(|minor| !minors.contains(minor))?;
+    let known: Vec<_> = minors.iter().map(|minor| format!("`\"{minor}\"`")).collect();
+    let hint = format!("write one of {}, or use another version of kayak", known.join(", "));
+    Some(Problem::new(Path::to("kubernetes"), format!("this kayak has no Kubernetes {minor}"), hint))
+}
+
 fn counts(config: &Config, problems: &mut Vec<Problem>) {
     if !(1..=MAX_CONTROLLERS).contains(&config.controllers) {
         let message = format!("a cluster cannot have {} control-plane nodes", config.controllers);

@@ -10,6 +10,7 @@ use serde_saphyr::{Location, MessageFormatter as _, Spanned};
 use super::finding::{Finding, Place};
 use super::path::{Path, Step};
 use super::schema::{Kind, Subschema};
+use super::spaces;
 
 /// A parsed text, from which values can be removed.
 pub(super) struct Document<'a> {
@@ -37,7 +38,12 @@ impl<'a> Document<'a> {
                 let place = error.location().and_then(|at| place(text, at));
                 // `Display` would repeat the place.
                 let message = serde_saphyr::UserMessageFormatter.format_message(error).into_owned();
-                Finding { place, ..Finding::new("", message) }
+                let hint = place.as_ref().and_then(|place| {
+                    // A line without `: ` continues in the next one, where the parser fails.
+                    let before = place.line.checked_sub(2).and_then(|index| text.lines().nth(index));
+                    spaces::hint(&place.text).or_else(|| spaces::hint(before?))
+                });
+                Finding { place, hint, ..Finding::new("", message) }
             })?;
         if root.is_null() {
             root.value = Value::Map(Vec::new());
@@ -52,6 +58,11 @@ impl<'a> Document<'a> {
 
     pub(super) fn value(&self, path: &Path) -> Option<&Value> {
         self.root.find(path).map(|(_, node)| &node.value)
+    }
+
+    /// Returns a value as it is written, whatever its setting needs.
+    pub(super) fn written(&self, path: &Path) -> Json {
+        self.root.find(path).map_or(Json::Null, |(_, node)| node.to_json(None))
     }
 
     /// Returns the place of a scalar, or of the field name in front of a list or map.

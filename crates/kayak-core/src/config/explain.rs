@@ -4,10 +4,11 @@ use serde_json::Value as Json;
 
 use super::annotated::flow;
 use super::document::{Document, Value};
-use super::finding::Finding;
+use super::finding::{Finding, Place};
 use super::path::{Path, Step};
 use super::problem::Problem;
 use super::schema::{Kind, Subschema};
+use super::{form, k3s, spaces};
 
 /// Explains a value that serde rejects. Returns nothing if it only lacks fields that were reported and removed before.
 pub(super) fn type_error(
@@ -27,12 +28,36 @@ pub(super) fn type_error(
             let (name, field) = setting.fields().into_iter().find(|(name, _)| is_missing(name))?;
             (format!("`{path}` lacks `{name}`"), field.description().to_owned())
         }
-        (Kind::Object, _) => ("expected a map of settings".to_owned(), "write `name: value`".to_owned()),
+        (Kind::Object, _) if path.0.is_empty() => {
+            let hint = document.place(path).and_then(|place| spaces::hint(&place.text));
+            (
+                "expected a map of settings".to_owned(),
+                hint.unwrap_or_else(|| "write `name: value`".to_owned()),
+            )
+        }
+        (Kind::Object, _) => {
+            (format!("`{path}`: expected a map of settings"), right_form(path, document, setting))
+        }
+        (Kind::Map, Value::Scalar(_) | Value::List(_)) => {
+            (format!("`{path}`: expected a map"), right_form(path, document, setting))
+        }
+        // Address ranges may also be one string.
+        (Kind::List, _) if error.to_string().ends_with("expected a sequence") => {
+            (format!("`{path}`: expected a list"), right_form(path, document, setting))
+        }
+        (Kind::Number, Value::Scalar(Json::String(_))) => {
+            (format!("`{path}`: expected a number"), right_form(path, document, setting))
+        }
+        (_, Value::Scalar(Json::Bool(_) | Json::Number(_)))
+            if error.to_string().ends_with("expected a string") =>
+        {
+            (format!("`{path}`: expected a string"), quoted(path, document.place(path)))
+        }
         (Kind::Enum, Value::Scalar(Json::String(word))) => {
             let words: Vec<_> = setting.words().into_iter().map(|(word, _)| word).collect();
             (format!("`{path}` cannot be `{word}`"), suggest(word, &words))
         }
-        (_, value) => (format!("`{path}`: {error}"), how_to_write(path, value, &error.to_string(), schema)),
+        _ => (format!("`{path}`: {error}"), how_to_write(path, schema)),
     };
     let finding = Finding::new(path.to_string(), message).hint(hint);
     Some(Finding { place: document.place(path), ..finding })
@@ -65,9 +90,17 @@ fn unknown_setting(path: &Path, document: &Document<'_>, schema: Subschema<'_>) 
     };
     let fields = schema.find(&group).map(Subschema::fields).unwrap_or_default();
     let known: Vec<_> = fields.into_iter().map(|(name, _)| name).collect();
-    let hint = match (nearest(name, &known), find_setting(name, schema, &Path::default())) {
-        (None, Some(path)) => format!("did you mean `{path}`?"),
-        _ => suggest(name, &known),
+    let (value, is_top_level) = (document.written(path), group.0.is_empty());
+    let of_k3s = k3s::instead_of(name, &value, schema).filter(|_| is_top_level);
+    let is_misspelled = nearest(name, &known).is_some_and(|near| strsim::osa_distance(name, near) <= 1);
+    let hint = match (of_k3s, find_setting(name, schema, &Path::default())) {
+        (Some(hint), _) => hint,
+        (None, Some(path)) if !is_misspelled => format!("did you mean `{path}`?"),
+        // The form in which messages and documents name settings.
+        (None, None) if is_top_level && name.contains('.') && schema.find(&Path::to(name)).is_some() => {
+            format!("write it like `{}`", form::nested(name, &value))
+        }
+        (None, _) => suggest(name, &known),
     };
     Finding { place: document.place_of_name(path), ..Finding::new(path.to_string(), message).hint(hint) }
 }
@@ -95,11 +128,29 @@ fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
     (distance(&near) <= word.chars().count().div_ceil(3)).then_some(near).or(begun)
 }
 
-fn how_to_write(path: &Path, value: &Value, error: &str, schema: Subschema<'_>) -> String {
-    if matches!(value, Value::Scalar(Json::Bool(_) | Json::Number(_))) && error.ends_with("expected a string")
-    {
-        return "put it in quotes".into();
+fn right_form(path: &Path, document: &Document<'_>, setting: Subschema<'_>) -> String {
+    match form::corrected(setting, &document.written(path)) {
+        Some(value) => format!("write it like `{}`", with_name(path, &flow(&value))),
+        None => setting.description().into(),
     }
+}
+
+/// Takes the value from the text: as a number, `1.30` would lose its zero.
+fn quoted(path: &Path, place: Option<Place>) -> String {
+    let Some(Place { text, column, length, .. }) = place else { return "put it in quotes".into() };
+    let value: String = text.chars().skip(column - 1).take(length).collect();
+    format!("put it in quotes: `{}`", with_name(path, &format!("\"{value}\"")))
+}
+
+fn with_name(path: &Path, value: &str) -> String {
+    match path.0.as_slice() {
+        [.., Step::Field(name)] => format!("{name}: {value}"),
+        [.., Step::Field(name), Step::Item(_)] => format!("{name}: [{value}]"),
+        _ => value.to_owned(),
+    }
+}
+
+fn how_to_write(path: &Path, schema: Subschema<'_>) -> String {
     // The description of a list is also that of its items.
     let fields = path.0.iter().rposition(|step| matches!(step, Step::Field(_))).map_or(0, |last| last + 1);
     let Some(setting) = schema.find(&Path(path.0[..fields].to_vec())) else { return String::new() };

@@ -43,8 +43,12 @@ impl Finding {
     }
 
     pub(super) fn hint(mut self, hint: impl Into<String>) -> Self {
-        self.hint = Some(hint.into()).filter(|hint| !hint.is_empty());
+        self.hint = Some(hint.into().replace('\n', " ")).filter(|hint| !hint.is_empty());
         self
+    }
+
+    pub(super) fn position(&self) -> Option<(usize, usize)> {
+        self.place.as_ref().map(|place| (place.line, place.column))
     }
 }
 

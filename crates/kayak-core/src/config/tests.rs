@@ -249,3 +249,78 @@ fn schema_rejects_values_of_the_wrong_type() {
         assert!(Config::parse(text).is_err(), "{text}");
     }
 }
+
+#[test]
+fn hints_show_a_valid_form_of_what_was_meant() {
+    let node = |setting: &str| format!("nodes:\n- name: controller-0\n  {setting}");
+    let of_nodes = [
+        ("mounts: ['/a:/b']", "mounts: [{ host: /a, node: /b, writable: true }]"),
+        ("mounts: /a:/b:ro", "mounts: [{ host: /a, node: /b }]"),
+        ("mounts: [/a]", "mounts: [{ host: /a }]"),
+        ("taints: ['a=b:NoSchedule']", "taints: [{ effect: NoSchedule, key: a, value: b }]"),
+        ("devices: /dev/dri", "devices: [/dev/dri]"),
+        ("labels: [disk=ssd]", "labels: { disk: ssd }"),
+    ];
+    let others = [
+        ("ingress: true", "ingress: { enabled: true }"),
+        ("metrics: false", "metrics: { server: false }"),
+        ("storage: /mnt/data", "storage: { path: /mnt/data }"),
+        ("network:\n  publish: eth0, eth1", "publish: [eth0, eth1]"),
+        ("nodes: { name: controller-0 }", "nodes: [{ name: controller-0 }]"),
+        ("nodes: 3", "nodes: [{ name: controller-0 }]"),
+        ("workers: '2'", "workers: 2"),
+        ("kubernetes: 1.30", "kubernetes: \"1.30\""),
+        ("network.egress: false", "network: { egress: false }"),
+        (
+            "tls-san: [home.example, 192.0.2.7]",
+            "api: { extraAddresses: [192.0.2.7], extraNames: [home.example] }",
+        ),
+        ("disable: [traefik]", "ingress: { enabled: false }"),
+        ("disable: traefik,servicelb", "network: { loadBalancer: { enabled: false } }"),
+        ("cluster-cidr: 10.42.0.0/16", "network: { pods: 10.42.0.0/16 }"),
+        ("kubelet-arg: [max-pods=50]", "kubelet: { extraArgs: { max-pods: \"50\" } }"),
+        ("workers:2", "workers: 2"),
+        ("name: lab\nworkers = 2\njoin: false", "workers: 2"),
+    ];
+    let valid = |right: &str| {
+        if right.starts_with("publish") { format!("network:\n  {right}") } else { right.into() }
+    };
+    let of_nodes = of_nodes.map(|(wrong, right)| (node(wrong), right, node(right)));
+    for (wrong, right, text) in
+        of_nodes.into_iter().chain(others.map(|(wrong, right)| (wrong.into(), right, valid(right))))
+    {
+        let found = findings(&wrong).join("\n");
+        assert!(found.contains(&format!("`{right}`")), "{wrong}: {found}");
+        assert_eq!(Config::parse(&text).err(), None, "{text}");
+    }
+}
+
+#[test]
+fn no_break_space_is_named_instead_of_its_effects() {
+    for (text, place) in [
+        ("name:\u{a0}home", "1:6"),
+        ("network:\n  egress:\u{a0}false\n  mode: bridge", "2:10"),
+        ("network:\n\u{a0}\u{a0}egress: false # \u{a0}", "2:1"),
+    ] {
+        let found = findings(text);
+        assert!(
+            found.len() == 1 && found[0].starts_with(&format!("{place} this is a no-break space")),
+            "{found:?}"
+        );
+    }
+    let other = "# a\u{a0}comment\nkubelet: { env: { A: 'a\u{a0}b' } }\n";
+    Config::parse(other).unwrap();
+    assert_eq!(findings(&format!("{other}worker: 1")).len(), 1);
+    assert_eq!(findings("name:\u{a0}home\nworker: 1").len(), 2);
+    assert!(findings("network:\n\tegress: false")[0].contains("indent with spaces"));
+}
+
+#[test]
+fn unknown_version_of_kubernetes_is_reported_with_the_other_errors() {
+    let parse = |text| Config::parse_for(text, Some(&["1.36", "1.35"]));
+    parse("kubernetes: '1.35'").unwrap();
+    let error = parse("worker: 1\nkubernetes: '1.99'").unwrap_err().to_string();
+    let expected =
+        "line 2, column 13: this kayak has no Kubernetes 1.99 (write one of `\"1.36\"`, `\"1.35\"`";
+    assert!(error.contains(expected) && error.contains("`workers`"), "{error}");
+}

@@ -70,7 +70,7 @@ fn validate(cx: &Context, file: &Utf8Path) -> Result<(), CommandError> {
         "-" => std::io::read_to_string(std::io::stdin())?,
         _ => read(file).map_err(CommandError::of_usage)?,
     };
-    let config = Configuration::parse(cx, text, file.as_str())?.config;
+    let config = Configuration::parse_given(cx, text, file.as_str())?.config;
     let warning = even_controllers(config.controllers);
     let text = warning.as_ref().map(|warning| format!("\n{}", preflight::text(warning)));
     let text = text.unwrap_or_default();

@@ -54,6 +54,18 @@ impl CreateArgs {
 }
 
 pub fn run(cx: &Context, args: &CreateArgs) -> Result<(), CommandError> {
+    // `--keep` shows that a directory is meant.
+    if let Some(destination) =
+        args.destination.as_deref().filter(|it| args.keep.is_none() && is_misnamed_file(it.as_ref()))
+    {
+        let file = Utf8Path::new(destination).with_extension("age");
+        return Err(CommandError::usage(format!(
+            "the file of a backup must end in `.age`, and `{destination}` does not"
+        ))
+        .hint(format!(
+            "write `{file}` for a file, or `{destination}/` for a new directory; nothing was changed"
+        )));
+    }
     let name = running_cluster(cx)?;
     // A backup names the configured nodes, which a machine that joined does not know.
     require_own(cx, &name)?;
@@ -93,6 +105,19 @@ pub fn run(cx: &Context, args: &CreateArgs) -> Result<(), CommandError> {
         }
         Ok(())
     })
+}
+
+/// Whether a destination looks like the name of a file, but would become a directory.
+fn is_misnamed_file(path: &Utf8Path) -> bool {
+    let is_other = |ending: &str| {
+        ending != "age"
+            && (2..=6).contains(&ending.len())
+            && ending.starts_with(|first: char| first.is_ascii_alphabetic())
+    };
+    path.extension().is_some_and(is_other)
+        && !path.as_str().ends_with('/')
+        && !path.as_str().contains("://")
+        && !path.is_dir()
 }
 
 async fn add_volumes(
@@ -159,4 +184,23 @@ async fn add_volumes_of(
         _ => return Err(CommandError::failed(format!("failed to read the volumes of `{node}`: {reason}"))),
     }
     Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_with_another_ending_does_not_become_a_directory() {
+        for file in ["x.bak", "/mnt/home.tar.gz", "x.AGE"] {
+            assert!(is_misnamed_file(file.into()), "{file}");
+        }
+        let existing = tempfile::Builder::new().suffix(".bak").tempdir().unwrap();
+        let existing = existing.path().to_str().unwrap();
+        for other in
+            ["x.age", "x.bak/", "backups", "backups.d", "2026.12.26", "s3://my.bucket", ".", existing]
+        {
+            assert!(!is_misnamed_file(other.into()), "{other}");
+        }
+    }
 }

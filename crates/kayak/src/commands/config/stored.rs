@@ -75,7 +75,7 @@ pub fn edit(cx: &Context, args: &EditArgs) -> Result<ExitCode, CommandError> {
     }
     let kept = |error: CommandError| error.hint(format!("your edit is saved in {path}; nothing was changed"));
     let cx = Context::new(cx.output, Some(name));
-    let configuration = Configuration::parse(&cx, edited.clone(), path.as_str()).map_err(kept)?;
+    let configuration = Configuration::parse_given(&cx, edited.clone(), path.as_str()).map_err(kept)?;
     let configuration = Configuration { given: true, ..configuration };
     if !args.yes {
         report::note(&unified(&text, &edited, "stored", "edited"));
