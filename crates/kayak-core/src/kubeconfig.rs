@@ -1,6 +1,7 @@
 //! Kubeconfig files.
 
 pub mod entry;
+pub mod files;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;

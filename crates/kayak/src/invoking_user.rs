@@ -1,7 +1,10 @@
 //! The user who ran the command, also through sudo and doas. kayak writes files in their name.
 
+mod sudo;
+
 use std::fs;
 use std::io;
+use std::process::Command;
 use std::thread;
 
 use camino::{Utf8Path, Utf8PathBuf};
@@ -21,13 +24,20 @@ struct Ids {
     group: u32,
 }
 
+/// The files that the user's kubectl merges. There is at least one.
+pub struct Kubeconfigs {
+    pub paths: Vec<Utf8PathBuf>,
+    /// `false` if the user may have a `KUBECONFIG` that this process cannot see.
+    pub are_known: bool,
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum InvokingUserError {
     #[error("failed to read `/etc/passwd`")]
     Passwd(#[source] io::Error),
-    #[error("`/etc/passwd` has no user `{0}`")]
+    #[error("there is no user `{0}`")]
     Unknown(String),
-    #[error("`/etc/passwd` has no home directory for the invoking user")]
+    #[error("the invoking user has no home directory")]
     NoHome,
     #[error("failed to switch to user {user}")]
     Become { user: u32, source: io::Error },
@@ -41,7 +51,19 @@ impl InvokingUser {
     pub fn of_process() -> Result<Self, InvokingUserError> {
         let passwd = fs::read_to_string("/etc/passwd").map_err(InvokingUserError::Passwd)?;
         let own = rustix::process::geteuid().as_raw();
-        Self::find(own, &passwd, |name| std::env::var(name).ok().filter(|value| !value.is_empty()))
+        let var = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let found = Self::find(own, &passwd, var);
+        if found.as_ref().is_ok_and(|user| user.home.is_some()) {
+            return found;
+        }
+        // Users of LDAP and SSSD are not in the file.
+        let Some(user) = var("SUDO_UID").or_else(|| var("DOAS_USER")) else { return found };
+        match Command::new("getent").args(["passwd", "--", &user]).output() {
+            Ok(output) if output.status.success() => {
+                Self::find(own, &String::from_utf8_lossy(&output.stdout), var)
+            }
+            Ok(_) | Err(_) => found,
+        }
     }
 
     fn find(own: u32, passwd: &str, var: impl Fn(&str) -> Option<String>) -> Result<Self, InvokingUserError> {
@@ -82,13 +104,18 @@ impl InvokingUser {
         self.home.as_deref().ok_or(InvokingUserError::NoHome)
     }
 
-    /// Returns the file that the user's kubectl would change.
-    pub fn kubeconfig(&self) -> Result<Utf8PathBuf, InvokingUserError> {
-        let listed = std::env::var("KUBECONFIG").unwrap_or_default();
-        match listed.split(':').find(|path| !path.is_empty()) {
-            Some(first) => Ok(first.into()),
-            None => Ok(self.home()?.join(".kube/config")),
+    pub fn kubeconfigs(&self) -> Result<Kubeconfigs, InvokingUserError> {
+        const NAME: &str = "KUBECONFIG";
+        let listed = match std::env::var(NAME) {
+            Err(_) if self.is_elevated() => sudo::variable("/proc".into(), "self".into(), NAME),
+            own => Some(own.unwrap_or_default()),
+        };
+        let paths = listed.iter().flat_map(|listed| listed.split(':')).filter(|path| !path.is_empty());
+        let mut paths: Vec<_> = paths.map(Utf8PathBuf::from).collect();
+        if paths.is_empty() {
+            paths.push(self.home()?.join(".kube/config"));
         }
+        Ok(Kubeconfigs { paths, are_known: listed.is_some() })
     }
 
     /// Runs a closure as the user: new files belong to them, and symbolic links in their directories cannot give access to

@@ -3,7 +3,8 @@
 use serde_json::{Map, Value, json};
 
 use super::embedded_user;
-use crate::object::to_yaml;
+use super::files::Summary;
+use crate::object::{list, to_yaml};
 use crate::pki::{Pair, Secret};
 
 /// An invalid kubeconfig. The message contains nothing of the file, which holds keys.
@@ -21,13 +22,6 @@ pub struct Entry {
     cluster: Value,
     user: Value,
     namespace: Option<String>,
-}
-
-/// A kubeconfig with a new entry.
-pub struct Merged {
-    pub text: Secret,
-    /// Whether the entry is the current context.
-    pub current: bool,
 }
 
 /// The lists of a kubeconfig, each with the field of its items besides `name`.
@@ -66,16 +60,16 @@ impl Entry {
 
     /// Returns a kubeconfig with only this entry.
     pub fn to_kubeconfig(&self) -> Secret {
-        self.put_into(Map::new(), true).text
+        self.put_into(Map::new(), true)
     }
 
     /// Adds the entry to a kubeconfig, or replaces the entry of this name. `switch` makes it the current context. Keeps
     /// everything else, also unknown fields, but no comments, like `kubectl config`.
-    pub fn merged_into(&self, text: &str, switch: bool) -> Result<Merged, EntryError> {
+    pub fn merged_into(&self, text: &str, switch: bool) -> Result<Secret, EntryError> {
         Ok(self.put_into(well_formed(text)?, switch))
     }
 
-    fn put_into(&self, mut file: Map<String, Value>, switch: bool) -> Merged {
+    fn put_into(&self, mut file: Map<String, Value>, switch: bool) -> Secret {
         let name = &self.name;
         file.entry("apiVersion").or_insert_with(|| "v1".into());
         file.entry("kind").or_insert_with(|| "Config".into());
@@ -89,16 +83,31 @@ impl Entry {
             put(&mut items, json!({ "name": name, field: value }));
             file.insert(list.into(), items.into());
         }
-        let set = file.get("current-context").and_then(Value::as_str).is_some_and(|set| !set.is_empty());
-        if switch || !set {
+        if switch {
             file.insert("current-context".into(), name.as_str().into());
         }
-        let current = file.get("current-context").and_then(Value::as_str) == Some(name);
-        Merged { text: Secret::new(to_yaml(&file.into())), current }
+        Secret::new(to_yaml(&file.into()))
     }
 }
 
-/// Removes an entry from a kubeconfig. Returns `None` if there is no entry of this name.
+/// Describes a kubeconfig with regard to the entry `name`.
+pub fn summarize(name: &str, text: &str) -> Result<Summary, EntryError> {
+    let file = Value::from(well_formed(text)?);
+    Ok(Summary {
+        current_context: file["current-context"].as_str().filter(|it| !it.is_empty()).map(str::to_owned),
+        has_entry: LISTS.iter().flat_map(|(items, _)| list(&file[items])).any(|item| item["name"] == name),
+        has_other_contexts: list(&file["contexts"]).any(|item| item["name"] != name),
+    })
+}
+
+/// Sets the current context of a kubeconfig.
+pub fn with_context(name: &str, text: &str) -> Result<Secret, EntryError> {
+    let mut file = well_formed(text)?;
+    file.insert("current-context".into(), name.into());
+    Ok(Secret::new(to_yaml(&file.into())))
+}
+
+/// Removes an entry from a kubeconfig. Returns `None` if the file does not name the entry.
 pub fn without(name: &str, text: &str) -> Result<Option<Secret>, EntryError> {
     let mut file = well_formed(text)?;
     let mut found = false;
@@ -111,6 +120,7 @@ pub fn without(name: &str, text: &str) -> Result<Option<Secret>, EntryError> {
     }
     if file.get("current-context").is_some_and(|current| current == name) {
         file.insert("current-context".into(), "".into());
+        found = true;
     }
     Ok(found.then(|| Secret::new(to_yaml(&file.into()))))
 }
@@ -203,8 +213,7 @@ extensions:
     #[test]
     fn merged_entry_replaces_only_the_entry_of_its_name() {
         let merged = entry().merged_into(OTHERS, false).unwrap();
-        let (before, after) = (parse(OTHERS).unwrap(), value(&merged.text));
-        assert!(!merged.current);
+        let (before, after) = (parse(OTHERS).unwrap(), value(&merged));
         for kept in ["preferences", "current-context", "extensions", "apiVersion", "kind"] {
             assert_eq!(before[kept], after[kept], "{kept}");
         }
@@ -220,7 +229,7 @@ extensions:
     #[test]
     fn strings_that_yaml_1_1_misreads_stay_quoted() {
         // kubectl reads YAML 1.1, where unquoted `yes`, `on` and `007` are not strings.
-        let text = entry().merged_into(OTHERS, false).unwrap().text;
+        let text = entry().merged_into(OTHERS, false).unwrap();
         for quoted in ["yes", "on", "007"] {
             let found = ['"', '\''].iter().any(|q| text.expose().contains(&format!("{q}{quoted}{q}")));
             assert!(found, "{quoted}");
@@ -229,18 +238,23 @@ extensions:
 
     #[test]
     fn merging_again_changes_nothing() {
-        let once = entry().merged_into(OTHERS, true).unwrap().text;
+        let once = entry().merged_into(OTHERS, true).unwrap();
         let twice = entry().merged_into(once.expose(), false).unwrap();
-        assert_eq!(once.expose(), twice.text.expose());
-        assert!(twice.current);
+        assert_eq!(once.expose(), twice.expose());
     }
 
     #[test]
-    fn current_context_changes_only_if_it_is_unset_or_on_request() {
+    fn current_context_is_read_and_set() {
+        let current = |text: &str| summarize("kayak-home", text).unwrap().current_context;
         for unset in ["", "# mine\n", "current-context: \"\"\n", "current-context:\nclusters: []\n"] {
-            assert!(entry().merged_into(unset, false).unwrap().current, "{unset}");
+            assert_eq!(current(unset), None, "{unset}");
         }
-        assert!(entry().merged_into(OTHERS, true).unwrap().current);
+        for switched in [entry().merged_into(OTHERS, true), with_context("kayak-home", OTHERS)] {
+            assert_eq!(current(switched.unwrap().expose()).as_deref(), Some("kayak-home"));
+        }
+        let expected =
+            Summary { current_context: Some("work".into()), has_entry: true, has_other_contexts: false };
+        assert_eq!(summarize("kayak-home", OTHERS).unwrap(), expected);
     }
 
     #[test]
@@ -258,7 +272,7 @@ extensions:
 
     #[test]
     fn entry_is_removed_completely() {
-        let merged = entry().merged_into(OTHERS, true).unwrap().text;
+        let merged = entry().merged_into(OTHERS, true).unwrap();
         let after = value(&without("kayak-home", merged.expose()).unwrap().unwrap());
         assert!(!after.to_string().contains("kayak-home"), "{after}");
         assert_eq!(after["clusters"].as_array().unwrap().len(), 1);

@@ -4,7 +4,7 @@ use std::process::{Command, ExitCode, Stdio};
 
 use camino::Utf8PathBuf;
 use kayak_engine::cluster::ClusterHandle;
-use kube::config::{AuthInfo, KubeConfigOptions, Kubeconfig};
+use kube::config::{AuthInfo, KubeConfigOptions, Kubeconfig, KubeconfigError};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde_json::json;
@@ -45,10 +45,20 @@ fn address(text: &str) -> Result<SocketAddr, &'static str> {
         .ok_or("name one address of this machine, such as 10.8.0.1:8001")
 }
 
+/// Skips missing files, as kubectl does, unless all are missing.
+fn merged(paths: &[Utf8PathBuf]) -> Result<Kubeconfig, KubeconfigError> {
+    let has_any = paths.iter().any(|path| path.exists());
+    let mut paths = paths.iter().filter(|path| !has_any || path.exists());
+    paths.try_fold(Kubeconfig::default(), |all, path| all.merge(Kubeconfig::read_from(path)?))
+}
+
 pub fn run(cx: &Context, args: &DashboardArgs) -> Result<ExitCode, CommandError> {
     let user = InvokingUser::of_process()?;
-    let path = args.kubeconfig.clone().map_or_else(|| user.kubeconfig(), Ok)?;
-    let kubeconfig = user.run(|| Kubeconfig::read_from(&path))?.map_err(|error| {
+    let paths = match &args.kubeconfig {
+        Some(path) => vec![path.clone()],
+        None => user.kubeconfigs()?.paths,
+    };
+    let kubeconfig = user.run(|| merged(&paths))?.map_err(|error| {
         CommandError::from(error)
             .of_usage()
             .hint("`kayak kubeconfig` writes yours, and with `--for NAME` one with fewer rights")

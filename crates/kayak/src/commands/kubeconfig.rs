@@ -1,25 +1,24 @@
+mod merge;
 mod user;
 
 use std::net::IpAddr;
 use std::process::ExitCode;
 
-use camino::{Utf8Path, Utf8PathBuf};
-use kayak_core::kubeconfig::entry::{Entry, EntryError, without};
+use camino::Utf8PathBuf;
+use kayak_core::kubeconfig::entry::{Entry, EntryError};
 use kayak_core::ports::API_PORT;
 use kayak_engine::keystore::server_names;
 use serde_json::json;
 
-use crate::atomic_write;
 use crate::context::Context;
 use crate::error::CommandError;
-use crate::invoking_user::InvokingUser;
 use crate::report::{self, Output};
 
 /// Add the cluster to your kubeconfig, or create a kubeconfig for another user
 ///
-/// Without options, adds a cluster, user and context `kayak-NAME` to the first file of `$KUBECONFIG`, or to `~/.kube/config`,
-/// also through sudo and doas. Replaces earlier entries with this name, and keeps all others. Switches the current context
-/// only if none is set.
+/// Without options, adds a cluster, user and context `kayak-NAME` to the first existing file of `$KUBECONFIG`, or to
+/// `~/.kube/config`, also through sudo and doas. Replaces earlier entries with this name where they are, and keeps all others.
+/// Switches the current context only if no file sets one.
 #[derive(clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -61,7 +60,7 @@ struct KubeconfigError {
 
 pub fn run(cx: &Context, args: &KubeconfigArgs) -> Result<ExitCode, CommandError> {
     if args.remove {
-        return remove(cx);
+        return merge::remove(cx, &entry_name(&cx.cluster_name_or("kayak")?));
     }
     cx.require_access()?;
     let cluster = cx.cluster_name()?;
@@ -92,7 +91,7 @@ pub fn run(cx: &Context, args: &KubeconfigArgs) -> Result<ExitCode, CommandError
         print(cx, &entry)?;
         return Ok(ExitCode::SUCCESS);
     }
-    merge(cx, &cluster, &entry, args.switch)
+    merge::add(cx, &entry_name(&cluster), &entry, args.switch)
 }
 
 /// The name of the cluster, user and context in the kubeconfig.
@@ -124,57 +123,4 @@ fn url(cx: &Context, cluster: &str, server: &str) -> Result<String, CommandError
         Some(IpAddr::V6(address)) => format!("https://[{address}]:{API_PORT}"),
         _ => format!("https://{name}:{API_PORT}"),
     })
-}
-
-/// Does not use `kubectl config`: it does not write atomically, drops unknown fields, rewrites relative paths of other
-/// entries, and is missing once the cluster is removed.
-fn merge(cx: &Context, cluster: &str, entry: &Entry, switch: bool) -> Result<ExitCode, CommandError> {
-    let (invoking_user, path) = users_kubeconfig()?;
-    let mut current = false;
-    invoking_user.run(|| {
-        atomic_write::change(&path, |text| {
-            let merged = entry.merged_into(text, switch).map_err(|e| refused(&path, e))?;
-            current = merged.current;
-            Ok::<_, CommandError>(Some(merged.text))
-        })
-    })??;
-    let context = entry_name(cluster);
-    let next = if current {
-        "it is the current context of `kubectl`".into()
-    } else {
-        format!("use it with `kubectl --context {context}`, or switch with `kayak kubeconfig --use`")
-    };
-    let json = json!({ "file": path, "context": context, "current": current });
-    report::result(cx.output, &json, &format!("added `{context}` to `{path}`; {next}"))?;
-    Ok(ExitCode::SUCCESS)
-}
-
-fn remove(cx: &Context) -> Result<ExitCode, CommandError> {
-    let name = entry_name(&cx.cluster_name_or("kayak")?);
-    let (invoking_user, path) = users_kubeconfig()?;
-    let exists = invoking_user.run(|| path.exists())?;
-    let removed = exists
-        && invoking_user.run(|| {
-            atomic_write::change(&path, |text| without(&name, text).map_err(|e| refused(&path, e)))
-        })??;
-    let message = if removed {
-        format!("removed `{name}` from `{path}`")
-    } else {
-        format!("`{path}` does not contain `{name}`")
-    };
-    report::result(cx.output, &json!({ "file": path, "context": name, "removed": removed }), &message)?;
-    Ok(ExitCode::SUCCESS)
-}
-
-/// Returns the invoking user, and the file that their kubectl would change.
-fn users_kubeconfig() -> Result<(InvokingUser, Utf8PathBuf), CommandError> {
-    let invoking_user = InvokingUser::of_process()?;
-    let path = invoking_user.kubeconfig()?;
-    Ok((invoking_user, path))
-}
-
-fn refused(path: &Utf8Path, source: EntryError) -> CommandError {
-    CommandError::from(KubeconfigError { path: path.to_owned(), source })
-        .of_usage()
-        .hint("nothing was changed; fix the file, or use `kayak kubeconfig --print`")
 }

@@ -54,6 +54,36 @@ pub fn kubeconfig_behind_sudo_belongs_to_the_user(cluster: &Cluster) {
     cluster.expect(0, &[&print[..], &["localhost"]].concat(), &["https://localhost:6443"]);
 }
 
+pub fn kubeconfig_with_several_files_switches_only_on_request(cluster: &Cluster) {
+    let directory = tempfile::tempdir().unwrap();
+    let [missing, first, second] = ["missing", "first", "second"].map(|name| directory.path().join(name));
+    let files = PathBuf::from(std::env::join_paths([&missing, &first, &second]).unwrap());
+    let kayak = |arguments: &[&str], words: &[&str]| {
+        expect(0, cluster.command(&[&["kubeconfig"], arguments].concat()).env("KUBECONFIG", &files), words)
+    };
+    let kubectl = |arguments: &[&str]| kubectl_with(cluster, &files, arguments).unwrap();
+    let work = "current-context: work\ncontexts: [{ name: work, context: { cluster: work } }]\n";
+    fs::write(&first, "").unwrap();
+    fs::write(&second, work).unwrap();
+    kayak(&[], &["--context kayak-e2e"]);
+    assert_eq!(kubectl(&["config", "current-context"]), "work");
+    assert_eq!(kubectl(&["--context=kayak-e2e", "get", "nodes", "-o", "name"]), "node/controller-0");
+    assert!(!missing.exists() && fs::read_to_string(&second).unwrap() == work);
+
+    // The entry is now behind the file that sets the context.
+    fs::rename(&first, &second).unwrap();
+    fs::write(&first, work).unwrap();
+    kayak(&["--use"], &["it is the current context of `kubectl`"]);
+    assert_eq!(kubectl(&["get", "nodes", "-o", "name"]), "node/controller-0");
+    kayak(&["--remove"], &["first", "second"]);
+    assert!(!kubectl(&["config", "view"]).contains("kayak-e2e"));
+
+    let mut discarded = cluster.command(&["kubeconfig"]);
+    let pipe = directory.path().join("pipe");
+    succeed(Command::new("mkfifo").arg(&pipe));
+    expect(2, discarded.env("KUBECONFIG", &pipe), &["not a regular file"]);
+}
+
 fn kubeconfig_for(cluster: &Cluster, user: &str, flags: &[&str]) -> PathBuf {
     let file = scratch().join(format!("{user}.kubeconfig"));
     cluster.kayak(&[&["kubeconfig", "--for", user, "-o", file.to_str().unwrap()], flags].concat());
