@@ -26,7 +26,7 @@ RELEASE_URL       ?= file://$(CURDIR)/dist
 RELEASE_PROFILE   ?= dist
 RELEASE_ADD_ONS   ?= local-path-provisioner,metrics-server,skipper
 
-.PHONY: up down test check unit e2e bench bench-fleets soak fuzz build bundle release deps deps-check deps-release \
+.PHONY: up down test check unit go-test e2e bench bench-fleets soak fuzz build bundle release deps deps-check deps-release \
 	$(addprefix soak-,settings $(PART))
 
 up: build bundle ## Bring a cluster up on this machine
@@ -35,7 +35,7 @@ up: build bundle ## Bring a cluster up on this machine
 down: ## Remove it
 	$(KAYAK) down --yes
 
-test: check unit e2e ## Every test, the cheapest first
+test: check unit go-test e2e ## Every test, the cheapest first
 	@echo "\`make test\` took $$(date -u -d @$$(($$(date +%s) - $(STARTED))) +%T)"
 
 check: deps-check ## Formatting, lints, licences
@@ -46,6 +46,13 @@ check: deps-check ## Formatting, lints, licences
 # Always the whole workspace: with fewer crates, dependencies have fewer features and are compiled again.
 unit: deps target/docker-registry ## Tests without clusters: all but e2e
 	$(CARGO_TEST) --lib --bins --test '[!e]*'
+
+# The flags of the bundle's build (crates/kayak-bundle/src/build/unit.rs), so that both share Go's build cache.
+go-test: GO = cd components/skipper && CGO_ENABLED=0 GOFLAGS=-mod=readonly GOGC=400 GOMEMLIMIT=1500MiB GOTOOLCHAIN=local GOWORK=off go
+go-test: FLAGS = -trimpath -buildvcs=false -gcflags=all=-dwarf=false -tags=netgo,osusergo
+go-test: ## Tests of the ingress controller
+	$(GO) vet $(FLAGS) .
+	$(GO) test $(FLAGS) -ldflags='-s -w' -vet=off -timeout=2m .
 
 e2e: deps target/ufw ## Tests with real etcd, nodes and clusters, as root
 	$(CARGO_TEST) --no-run

@@ -1,4 +1,5 @@
-module: github.com/zalando/skipper
+# Kayak's own program around Skipper's libraries. Raise the version with each change: caches keep an image of a known tag.
+version: v1.0.0
 license: Apache-2.0
 add-on: true
 packages: ["."]

@@ -1,9 +1,10 @@
 package main
 
 import (
-	"cmp"
 	"context"
-	"crypto/tls"
+	"crypto/sha256"
+	"errors"
+	"fmt"
 	"log"
 	"reflect"
 	"slices"
@@ -12,120 +13,179 @@ import (
 	"time"
 
 	core "k8s.io/api/core/v1"
+	discovery "k8s.io/api/discovery/v1"
 	networking "k8s.io/api/networking/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	meta "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/fields"
 	"k8s.io/apimachinery/pkg/runtime"
-	coreclient "k8s.io/client-go/kubernetes/typed/core/v1"
-	networkingclient "k8s.io/client-go/kubernetes/typed/networking/v1"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/runtime/serializer"
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/cache"
 )
 
-// ingresses provides certificates and addresses. Skipper writes no address, downloads
-// all Secrets at every poll, knows no wildcards, and never forgets a certificate.
+// Events expire after an hour, so those of lasting problems are created again.
+const eventInterval = 10 * time.Minute
+
+// ingresses keeps routes and certificates up to date, and reports addresses and problems to the API.
 type ingresses struct {
-	client                     *networkingclient.NetworkingV1Client
-	objects, secrets, services cache.Store
-	changed                    chan struct{}
-	byHost                     atomic.Pointer[map[string]*tls.Certificate]
+	core, networking                   *rest.RESTClient
+	objects, secrets, services, slices cache.Store
+	changed, loaded                    chan struct{}
+
+	routes       atomic.Pointer[table]
+	certificates atomic.Pointer[certificates]
+	status       atomic.Pointer[status]
+	// When each event was last created, by its name.
+	reported map[string]time.Time
 }
 
+// status is what the API should show.
+type status struct {
+	*objects
+	problems []problem
+}
+
+// watchIngresses returns once routes and certificates are loaded.
 func watchIngresses() *ingresses {
 	config, err := rest.InClusterConfig()
 	check(err)
-	all := &ingresses{client: networkingclient.NewForConfigOrDie(config), changed: make(chan struct{}, 1)}
-	api := coreclient.NewForConfigOrDie(config).RESTClient()
-	all.objects = all.watch(all.client.RESTClient(), "ingresses", "", &networking.Ingress{})
-	all.secrets = all.watch(api, "secrets", "type=kubernetes.io/tls", &core.Secret{})
-	all.services = all.watch(api, "services", "metadata.name=skipper", &core.Service{})
-	all.loadCertificates()
+	all := &ingresses{
+		core:       newClient(*config, "/api", core.SchemeGroupVersion),
+		networking: newClient(*config, "/apis", networking.SchemeGroupVersion),
+		changed:    make(chan struct{}, 1),
+		loaded:     make(chan struct{}, 1),
+	}
+	all.objects = all.watch(all.networking, "ingresses", "", &networking.Ingress{})
+	all.secrets = all.watch(all.core, "secrets", "type=kubernetes.io/tls", &core.Secret{})
+	all.services = all.watch(all.core, "services", "", &core.Service{})
+	all.slices = all.watch(newClient(*config, "/apis", discovery.SchemeGroupVersion), "endpointslices", "", &discovery.EndpointSlice{})
+	all.load()
 	go func() {
 		for range all.changed {
-			all.loadCertificates()
-			all.writeAddresses()
+			all.load()
+		}
+	}()
+	// A slow API must not delay routes.
+	go func() {
+		for range all.loaded {
+			all.writeAddresses(all.status.Load())
+			all.writeEvents(all.status.Load().problems)
 		}
 	}()
 	return all
 }
 
+// newClient knows three API groups. The typed clients would add all others to the program.
+func newClient(config rest.Config, path string, version schema.GroupVersion) *rest.RESTClient {
+	scheme := runtime.NewScheme()
+	check(errors.Join(core.AddToScheme(scheme), networking.AddToScheme(scheme), discovery.AddToScheme(scheme)))
+	config.APIPath, config.GroupVersion = path, &version
+	config.NegotiatedSerializer = serializer.NewCodecFactory(scheme).WithoutConversion()
+	client, err := rest.RESTClientFor(&config)
+	check(err)
+	return client
+}
+
 func (all *ingresses) watch(client cache.Getter, resource, selector string, kind runtime.Object) cache.Store {
-	notify := func(any) {
-		select {
-		case all.changed <- struct{}{}:
-		default:
-		}
-	}
+	changed := func(any) { notify(all.changed) }
 	store, informer := cache.NewInformerWithOptions(cache.InformerOptions{
 		ListerWatcher: cache.NewListWatchFromClient(client, resource, "", fields.ParseSelectorOrDie(selector)),
 		ObjectType:    kind,
 		ResyncPeriod:  time.Minute,
-		Handler:       cache.ResourceEventHandlerFuncs{AddFunc: notify, DeleteFunc: notify, UpdateFunc: func(_, it any) { notify(it) }},
+		Handler:       cache.ResourceEventHandlerFuncs{AddFunc: changed, DeleteFunc: changed, UpdateFunc: func(_, it any) { changed(it) }},
 	})
 	go informer.RunWithContext(context.Background())
 	cache.WaitForCacheSync(nil, informer.HasSynced)
 	return store
 }
 
-// own returns those that name no other class, the oldest last.
-func (all *ingresses) own() (own []*networking.Ingress) {
-	for _, object := range all.objects.List() {
-		ingress := object.(*networking.Ingress)
-		class, former := ingress.Spec.IngressClassName, ingress.Annotations["kubernetes.io/ingress.class"]
-		if (class == nil || *class == "skipper") && (former == "" || former == "skipper") {
-			own = append(own, ingress)
-		}
+func notify(channel chan<- struct{}) {
+	select {
+	case channel <- struct{}{}:
+	default:
 	}
-	slices.SortFunc(own, func(a, b *networking.Ingress) int { return b.CreationTimestamp.Compare(a.CreationTimestamp.Time) })
-	return own
 }
 
-func (all *ingresses) loadCertificates() {
-	byHost := map[string]*tls.Certificate{}
-	for _, ingress := range all.own() {
-		for _, entry := range ingress.Spec.TLS {
-			name := ingress.Namespace + "/" + entry.SecretName
-			var data map[string][]byte
-			if secret, found, _ := all.secrets.GetByKey(name); found {
-				data = secret.(*core.Secret).Data
-			}
-			certificate, err := tls.X509KeyPair(data[core.TLSCertKey], data[core.TLSPrivateKeyKey])
-			if err != nil {
-				log.Printf("%s is no Secret of the type kubernetes.io/tls with a certificate: %v", name, err)
-				continue
-			}
-			if len(entry.Hosts) == 0 {
-				byHost[""] = &certificate
-			}
-			for _, host := range entry.Hosts {
-				byHost[host] = &certificate
-			}
-		}
-	}
-	all.byHost.Store(&byHost)
+func (all *ingresses) load() {
+	objects := newObjects(slices.Concat(all.objects.List(), all.secrets.List(), all.services.List(), all.slices.List()))
+	routes, ofRoutes := newTable(objects)
+	certificates, ofCertificates := newCertificates(objects)
+	all.routes.Store(routes)
+	all.certificates.Store(certificates)
+	all.status.Store(&status{objects, slices.Concat(ofRoutes, ofCertificates)})
+	notify(all.loaded)
 }
 
-func (all *ingresses) certificate(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
-	host, byHost := strings.ToLower(hello.ServerName), *all.byHost.Load()
-	_, domain, _ := strings.Cut(host, ".")
-	return cmp.Or(byHost[host], byHost["*."+domain], byHost[""]), nil
+// addresses returns the addresses of the controller's Service, and none for a refused Ingress.
+func (status *status) addresses(ingress *networking.Ingress) (addresses []networking.IngressLoadBalancerIngress) {
+	isRefusal := func(it problem) bool { return it.ingress == ingress && it.reason == reasonRefused }
+	service := status.services["kube-system/skipper"]
+	if service == nil || slices.ContainsFunc(status.problems, isRefusal) {
+		return nil
+	}
+	for _, it := range service.Status.LoadBalancer.Ingress {
+		addresses = append(addresses, networking.IngressLoadBalancerIngress{IP: it.IP, Hostname: it.Hostname})
+	}
+	return addresses
 }
 
-func (all *ingresses) writeAddresses() {
-	var addresses []networking.IngressLoadBalancerIngress
-	if service, found, _ := all.services.GetByKey("kube-system/skipper"); found {
-		for _, it := range service.(*core.Service).Status.LoadBalancer.Ingress {
-			addresses = append(addresses, networking.IngressLoadBalancerIngress{IP: it.IP, Hostname: it.Hostname})
-		}
-	}
-	for _, ingress := range all.own() {
+func (all *ingresses) writeAddresses(status *status) {
+	for _, ingress := range status.ingresses {
+		addresses := status.addresses(ingress)
 		if reflect.DeepEqual(ingress.Status.LoadBalancer.Ingress, addresses) {
 			continue
 		}
 		ingress = ingress.DeepCopy()
 		ingress.Status.LoadBalancer.Ingress = addresses
-		if _, err := all.client.Ingresses(ingress.Namespace).UpdateStatus(context.Background(), ingress, meta.UpdateOptions{}); err != nil {
-			log.Print(err)
+		request := all.networking.Put().Namespace(ingress.Namespace).Resource("ingresses").Name(ingress.Name).SubResource("status")
+		// After a conflict, the newer object causes another attempt.
+		if err := request.Body(ingress).Do(context.Background()).Error(); err != nil && !apierrors.IsConflict(err) {
+			log.Printf("failed to write the address of %s: %v", key(ingress), err)
 		}
+	}
+}
+
+func (all *ingresses) writeEvents(problems []problem) {
+	reported := map[string]time.Time{}
+	for _, problem := range problems {
+		event := problem.event()
+		if last := all.reported[event.Name]; time.Since(last) < eventInterval {
+			reported[event.Name] = last
+			continue
+		}
+		log.Printf("%s: %s", key(problem.ingress), problem.message)
+		err := all.core.Post().Namespace(event.Namespace).Resource("events").Body(event).Do(context.Background()).Error()
+		if err != nil && !apierrors.IsAlreadyExists(err) {
+			log.Printf("failed to create the event: %v", err)
+			continue
+		}
+		reported[event.Name] = time.Now()
+	}
+	all.reported = reported
+}
+
+// event has the same name on all controllers, so only one of them creates it.
+func (problem problem) event() *core.Event {
+	ingress, now := problem.ingress, meta.Now()
+	hash := sha256.Sum256([]byte(string(ingress.UID) + problem.message))
+	prefix := strings.TrimRight(ingress.Name[:min(len(ingress.Name), 200)], ".-")
+	return &core.Event{
+		ObjectMeta: meta.ObjectMeta{Namespace: ingress.Namespace, Name: fmt.Sprintf("%s.%x", prefix, hash[:8])},
+		InvolvedObject: core.ObjectReference{
+			APIVersion: networking.SchemeGroupVersion.String(),
+			Kind:       "Ingress",
+			Namespace:  ingress.Namespace,
+			Name:       ingress.Name,
+			UID:        ingress.UID,
+		},
+		Type:           core.EventTypeWarning,
+		Reason:         problem.reason,
+		Message:        problem.message,
+		Source:         core.EventSource{Component: class},
+		FirstTimestamp: now,
+		LastTimestamp:  now,
+		Count:          1,
 	}
 }

@@ -1,4 +1,4 @@
-//! Skipper, the ingress controller. Its settings are in `components/skipper/main.go`.
+//! Skipper, the ingress controller. Its source is in `components/skipper`.
 
 use serde_json::json;
 
@@ -29,7 +29,8 @@ pub(super) fn objects() -> Vec<Object> {
         SKIPPER,
         &json!([
             { "apiGroups": [""], "resources": ["secrets", "services"], "verbs": ["list", "watch"] },
-            { "apiGroups": ["discovery.k8s.io"], "resources": ["endpointslices"], "verbs": ["list"] },
+            { "apiGroups": [""], "resources": ["events"], "verbs": ["create"] },
+            { "apiGroups": ["discovery.k8s.io"], "resources": ["endpointslices"], "verbs": ["list", "watch"] },
             { "apiGroups": ["networking.k8s.io"], "resources": ["ingresses"], "verbs": ["list", "watch"] },
             { "apiGroups": ["networking.k8s.io"], "resources": ["ingresses/status"], "verbs": ["update"] },
         ]),

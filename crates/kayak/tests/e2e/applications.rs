@@ -123,11 +123,20 @@ pub fn ingress_is_published_on_the_lan_only(cluster: &Cluster) {
     assert!(!reaches(&HOME.desktop, "192.0.2.1:6443") && !reaches(&HOME.desktop, "10.253.30.2:6443"));
     cluster.expect(0, &["audit"], &["kube-system/skipper", SERVER, "80/tcp, 443/tcp"]);
 
-    let routes = r#"a: PathRegexp("/token") -> static("/", "/var/run/secrets/kubernetes.io/serviceaccount") -> <shunt>;
-        b: PathRegexp("/me") && ClientIP("192.0.2.2") -> inlineContent("the desktop") -> <shunt>"#;
-    cluster.kubectl(&["annotate", "ingress/shop", &format!("zalando.org/skipper-routes={routes}")]);
+    let annotate = |routes: &str| {
+        cluster.kubectl(&[
+            "annotate",
+            "--overwrite",
+            "ingress/shop",
+            &format!("zalando.org/skipper-routes={routes}"),
+        ]);
+    };
+    annotate(
+        r#"a: PathRegexp("/token") -> static("/", "/var/run/secrets/kubernetes.io/serviceaccount") -> <shunt>"#,
+    );
+    until_printed("503", || curl(&["-i", "http://shop.example/token"]));
+    annotate(r#"b: PathRegexp("/me") && ClientIP("192.0.2.2") -> inlineContent("the desktop") -> <shunt>"#);
     until_printed("the desktop", || curl(&["http://shop.example/me"]));
-    expect(0, &mut curl(&["-i", "http://shop.example/token"]), &["404"]);
 
     let program = HOME.server.run(|| TcpListener::bind("0.0.0.0:81").unwrap());
     cluster.kubectl(&[
@@ -149,6 +158,36 @@ pub fn ingress_is_published_on_the_lan_only(cluster: &Cluster) {
         r#"{"spec":{"loadBalancerSourceRanges":["192.0.2.128/25"]}}"#,
     ]);
     until_printed("Failed to connect", || curl(&["http://192.0.2.1:81"]));
+}
+
+/// The Go tests of `components/skipper` have the details. This one adds the API, with the controller's rights.
+pub fn ingress_routes_by_the_specification_and_refuses_unknown_protections(cluster: &Cluster) {
+    let create =
+        |name: &str, arguments: &[&str]| cluster.kubectl(&[&["create", "ingress", name], arguments].concat());
+    create("any-host", &["--rule=/admin/users*=missing:80"]);
+    create("open", &["--rule=wiki.example/*=shop:80"]);
+    create(
+        "admin",
+        &["--rule=wiki.example/admin*=shop:80", "--annotation=nginx.ingress.kubernetes.io/auth-type=basic"],
+    );
+    cluster.wait_for(&["describe", "ingress/admin"], |text| {
+        text.contains("Refused") && text.contains("is not supported")
+    });
+    cluster.wait_for(&["events", "--for=ingress/any-host"], |events| {
+        events.contains("`missing` does not exist")
+    });
+    until_printed("hello", || curl(&["http://wiki.example/"]));
+    expect(0, &mut curl(&["-i", "http://wiki.example/admin/users"]), &["503", "refused"]);
+    expect(0, &mut curl(&["-i", "http://192.0.2.1/admin/users"]), &["503", "no endpoints"]);
+    expect(0, &mut curl(&["--http2-prior-knowledge", "http://wiki.example/"]), &["hello"]);
+    expect(0, &mut curl(&["--insecure", "https://wiki.example/"]), &["hello"]);
+    assert!(!cluster.kubectl(&["get", "ingress/admin"]).contains(SERVER));
+
+    cluster.kubectl(&["annotate", "ingress/admin", "nginx.ingress.kubernetes.io/auth-type-"]);
+    cluster.wait_for(&["get", "ingress/admin"], |ingress| ingress.contains(SERVER));
+    // The web server has no such file.
+    until_printed("404", || curl(&["-i", "http://wiki.example/admin/users"]));
+    cluster.kubectl(&["delete", "ingress", "any-host", "open", "admin"]);
 }
 
 pub fn chart_with_webhook_and_ingress_controller_is_installed(cluster: &Cluster) {
