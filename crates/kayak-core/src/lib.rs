@@ -44,6 +44,7 @@ pub mod ports;
 pub mod preflight;
 pub mod profile;
 pub mod registry;
+pub mod released;
 pub mod services;
 pub mod shared_secrets;
 pub mod sockets;

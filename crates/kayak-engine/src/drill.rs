@@ -24,6 +24,7 @@ use kayak_core::drill::{Fault, Injection, Places};
 use kayak_core::names::{ETCD, KUBE_APISERVER, LEADER_ELECTED};
 use kayak_core::object::ObjectId;
 use kayak_core::plan::Check;
+use kayak_core::released;
 use kube::api::Api;
 use serde::Serialize;
 use tokio::time::error::Elapsed;
@@ -49,6 +50,7 @@ pub struct Unhealthy {
     /// The check in words.
     pub what: String,
     /// Why it fails, and the repair if it is known.
+    #[serde(flatten, serialize_with = "released::reason")]
     pub reason: Option<String>,
 }
 

@@ -2,6 +2,7 @@
 
 use kayak_core::object::ObjectId;
 use kayak_core::plan::{Check, Edit, PhaseId, Skipped};
+use kayak_core::released;
 use serde::Serialize;
 
 /// `LeftAlone` and `Stale` are edits and objects that stay until the user names them, `RemovalSkipped` says that without an
@@ -25,6 +26,7 @@ pub enum Event {
     },
     Waiting {
         check: Check,
+        #[serde(flatten, serialize_with = "released::reason")]
         reason: String,
     },
     Holds {
@@ -61,6 +63,7 @@ pub enum Event {
     },
     Draining {
         node: String,
+        #[serde(flatten, serialize_with = "released::reason")]
         reason: String,
     },
     WebhooksSuspended {

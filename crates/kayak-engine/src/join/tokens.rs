@@ -4,6 +4,7 @@ use k8s_openapi::api::core::v1::Secret;
 use kayak_core::join::{Token, TokenTerms};
 use kayak_core::names::{JOINING_CONTROLLER_GROUP, JOINING_GROUP};
 use kayak_core::object::ObjectId;
+use kayak_core::released;
 use kube::api::{Api, ListParams};
 use serde::Serialize;
 use time::format_description::well_known::Rfc3339;
@@ -32,6 +33,7 @@ pub struct Listed {
     pub id: String,
     /// When it expires, in RFC 3339. `None` means never.
     pub until: Option<String>,
+    #[serde(flatten, serialize_with = "released::expired")]
     pub expired: bool,
     /// Whether machines can join with it. `false` for tokens that kayak did not create.
     pub joins: bool,

@@ -2,6 +2,7 @@
 
 use kayak_core::cluster::Node;
 use kayak_core::names::KUBE_APISERVER;
+use kayak_core::released;
 use serde::Serialize;
 
 use super::ask::Answers;
@@ -11,6 +12,7 @@ pub struct BalancerReport {
     pub node: String,
     pub servers: Option<Vec<ServerReport>>,
     /// Why `servers` is unknown.
+    #[serde(flatten, serialize_with = "released::reason")]
     pub reason: Option<String>,
 }
 
@@ -21,6 +23,7 @@ pub struct ServerReport {
     pub pod: String,
     /// Whether it gets new connections.
     pub ready: bool,
+    #[serde(flatten, serialize_with = "released::reason")]
     pub reason: Option<String>,
 }
 

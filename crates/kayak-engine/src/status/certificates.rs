@@ -9,6 +9,7 @@ use kayak_core::cluster::Node;
 use kayak_core::paths::{KUBELET_PKI, SECRETS_DIR};
 use kayak_core::pki::{ENCRYPTION, NEXT, SERVICE_ACCOUNT, Use, is_root, use_of};
 use kayak_core::plan::Fact;
+use kayak_core::released;
 use serde::Serialize;
 use time::OffsetDateTime;
 
@@ -25,6 +26,7 @@ pub struct CertificateReport {
     /// Whole days until then; negative after expiry.
     pub days: Option<i64>,
     /// Why the expiry is unknown.
+    #[serde(flatten, serialize_with = "released::reason")]
     pub reason: Option<String>,
 }
 

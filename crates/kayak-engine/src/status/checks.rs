@@ -7,6 +7,7 @@ use kayak_core::fix::Fix;
 use kayak_core::node::Status;
 use kayak_core::object::{Object, ObjectId};
 use kayak_core::plan::{Check, ContainerState, Fact};
+use kayak_core::released;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -23,6 +24,7 @@ pub struct CheckReport {
     pub text: String,
     pub holds: Option<bool>,
     /// Why it does not hold, or why that is unknown.
+    #[serde(flatten, serialize_with = "released::reason")]
     pub reason: Option<String>,
     /// Since when it does not hold, in RFC 3339, if the API knows.
     pub since: Option<String>,

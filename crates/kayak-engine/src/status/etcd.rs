@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use kayak_core::backup::LastBackup;
 use kayak_core::cluster::{Cluster, Node, Role};
 use kayak_core::node::{EtcdCondition, MemberStatus};
+use kayak_core::released;
 use serde::Serialize;
 
 use super::ask::Answers;
@@ -36,6 +37,7 @@ pub struct MemberReport {
     /// How many percent of its quota the database uses.
     pub quota_used: Option<u64>,
     /// Why it is unhealthy, or why its health is unknown.
+    #[serde(flatten, serialize_with = "released::reason")]
     pub reason: Option<String>,
 }
 

@@ -43,6 +43,7 @@ use kayak_core::cluster::Cluster;
 use kayak_core::disk::Level;
 use kayak_core::object::Object;
 use kayak_core::plan::ContainerState;
+use kayak_core::released;
 use serde::Serialize;
 use time::OffsetDateTime;
 
@@ -57,6 +58,7 @@ pub(crate) use problems::{PROBE, serves, write};
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Report {
     pub cluster: String,
+    #[serde(flatten, serialize_with = "released::healthy")]
     pub healthy: bool,
     pub nodes: Vec<NodeReport>,
     pub etcd: EtcdReport,

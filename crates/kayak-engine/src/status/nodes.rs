@@ -7,6 +7,7 @@ use kayak_core::names::KUBE_APISERVER;
 use kayak_core::node::{InstanceStatus, UserPodStatus};
 use kayak_core::plan::{ContainerState, Fact};
 use kayak_core::pods::{ContainerRow, PodRow, State};
+use kayak_core::released;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -24,12 +25,14 @@ pub struct NodeReport {
     pub state: Option<ContainerState>,
     pub ready: Option<bool>,
     /// Why the node is not Ready, or why that is unknown.
+    #[serde(flatten, serialize_with = "released::reason")]
     pub reason: Option<String>,
     /// A version.
     pub kubelet: Option<String>,
     /// A version.
     pub containerd: Option<String>,
     /// The checkpoints of annotated pods, by `NAMESPACE/NAME`.
+    #[serde(flatten, serialize_with = "released::user_pods")]
     pub user_pods: BTreeMap<String, UserPodStatus>,
     /// Problems that the agent reports, and queries that failed.
     pub troubles: Vec<String>,

@@ -2,6 +2,7 @@
 
 use kayak_core::cluster::Cluster;
 use kayak_core::node::Status;
+use kayak_core::released;
 use serde::Serialize;
 
 use super::ask::Answers;
@@ -11,6 +12,7 @@ pub struct VipReport {
     pub address: String,
     pub holder: Option<String>,
     /// Why `holder` is `None`.
+    #[serde(flatten, serialize_with = "released::reason")]
     pub reason: Option<String>,
 }
 

@@ -128,6 +128,8 @@ fn list(cx: &Context, name: &str, node: Option<&str>) -> Result<ExitCode, Comman
         data.push(json!({
             "fault": fault.name, "nodes": nodes, "breaks": fault.breaks, "repairedBy": fault.repaired_by,
             "survived": reason.is_none(), "reason": reason,
+            // The names in the first release.
+            "mends": fault.repaired_by, "because": reason,
         }));
     }
     if cx.output == Output::Json {

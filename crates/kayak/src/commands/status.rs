@@ -45,7 +45,7 @@ pub fn run(cx: &Context, args: &StatusArgs, is_verbose: bool) -> Result<ExitCode
         cx.require_access()?;
     }
     if !exists && cx.output == Output::Json {
-        report::json(&serde_json::json!({ "cluster": null, "healthy": false }))?;
+        report::json(&serde_json::json!({ "cluster": null, "healthy": false, "well": false }))?;
     }
     let name = cx.cluster_name()?;
     block_on(async {

@@ -7,7 +7,8 @@ use camino::Utf8Path;
 use kayak_core::assets::{Content, is_secret};
 use kayak_core::fields::Change;
 use kayak_core::object::ObjectId;
-use kayak_core::plan::{Edit, Fact, ObjectSeen, Plan, Step};
+use kayak_core::plan::{Edit, Fact, ObjectSeen, Plan, Skipped, Step};
+use kayak_core::released;
 use kayak_engine::cluster::ClusterHandle;
 use kayak_engine::reconcile::Decision;
 use serde::Serialize;
@@ -19,7 +20,7 @@ use crate::report::{self, Output};
 
 #[derive(Serialize)]
 struct View<'a> {
-    plan: &'a Plan,
+    plan: PlanView<'a>,
     /// The keys and certificates that will be issued, with the reason.
     issue: &'a BTreeMap<String, String>,
     objects: Vec<(&'a ObjectId, &'a [Change])>,
@@ -28,7 +29,23 @@ struct View<'a> {
     left_alone: Vec<(&'a ObjectId, &'a [Edit])>,
     /// Assets that were edited by hand, and are kept.
     edited_assets: &'a [String],
+    #[serde(flatten, serialize_with = "released::no_longer_configured")]
     no_longer_configured: BTreeSet<ObjectId>,
+}
+
+#[derive(Serialize)]
+struct PlanView<'a> {
+    #[serde(flatten)]
+    plan: &'a Plan,
+    /// The name of `skipped` in the first release.
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    aside: &'a [Skipped],
+}
+
+impl<'a> From<&'a Plan> for PlanView<'a> {
+    fn from(plan: &'a Plan) -> Self {
+        Self { plan, aside: &plan.skipped }
+    }
 }
 
 #[derive(Serialize)]
@@ -66,7 +83,7 @@ async fn view<'a>(
         }));
     }
     Ok(View {
-        plan,
+        plan: plan.into(),
         issue: &observed.assets.issue,
         objects,
         files: if diff { file_diffs(cluster, plan).await? } else { Vec::new() },
@@ -103,7 +120,7 @@ pub(super) async fn text(
     diff: bool,
 ) -> Result<String, CommandError> {
     let view = view(cluster, decision, diff).await?;
-    let mut text = view.plan.to_string();
+    let mut text = decision.plan.to_string();
     let mut section = |title: &str, lines: Vec<String>| {
         if !lines.is_empty() {
             let _ = write!(text, "\n{title}\n");
@@ -152,4 +169,18 @@ pub fn edited(id: &ObjectId, edit: &Edit) -> String {
     let Change { field, from, to } = &edit.change;
     let by = edit.by.as_ref().map(|by| format!(", by `{by}`")).unwrap_or_default();
     format!("{id} {field} is {} instead of {}{by}", or_nothing(from.as_ref()), or_nothing(to.as_ref()))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn skipped_work_has_the_names_of_all_releases() {
+        let plan = Plan { phases: Vec::new(), skipped: vec![Skipped::OwnPodNetwork] };
+        let expected = json!({ "phases": [], "skipped": ["own-pod-network"], "aside": ["own-pod-network"] });
+        assert_eq!(json!(PlanView::from(&plan)), expected);
+    }
 }

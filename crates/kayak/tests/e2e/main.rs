@@ -30,6 +30,7 @@ mod interrupted_runs;
 mod inventory;
 mod ip_families;
 mod joining;
+mod json_fields;
 mod leftovers;
 mod machine;
 mod machines;
@@ -86,6 +87,7 @@ const ONE_NODE: Scenarios<stage::OnCluster> = scenarios![
     control_plane::logs_exec_and_port_forward_reach_api_server,
     control_plane::secrets_are_encrypted_in_etcd,
     access::kubeconfig_behind_sudo_belongs_to_the_user,
+    access::kubeconfig_with_several_files_switches_only_on_request,
     access::kubeconfig_for_a_user_grants_their_role_only,
     access::expired_kubeconfig_is_refused,
     access::exported_keys_replace_lost_assets,
@@ -103,6 +105,7 @@ const ONE_NODE: Scenarios<stage::OnCluster> = scenarios![
     node::every_listener_has_an_owner_and_a_narrow_address,
     node::bundled_images_are_pinned,
     status::status_of_healthy_cluster_is_complete,
+    json_fields::commands_print_the_fields_of_all_releases,
     status::hung_api_is_reported_and_node_commands_work_without_it,
     status::status_names_blocking_webhook_and_its_fix,
     status::status_names_missing_dns_service_and_its_fix,
@@ -267,6 +270,7 @@ const SIX_NODE_CHANGES_SOAK: Scenarios<stage::OnCluster> = scenarios![
 /// They need Chromium, Prometheus, Helm and more. `workloads::claims_load_balancers_…` tests what is enabled by default.
 const APPLICATIONS_SOAK: Scenarios<stage::OnCluster> = scenarios![
     applications::ingress_is_published_on_the_lan_only,
+    applications::ingress_routes_by_the_specification_and_refuses_unknown_protections,
     applications::chart_with_webhook_and_ingress_controller_is_installed,
     applications::monitoring::prometheus_scrapes_all_components,
     applications::monitoring::collector_sends_the_logs_of_all_nodes,

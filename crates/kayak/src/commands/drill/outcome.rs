@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use kayak_core::cluster::Cluster;
 use kayak_core::drill::Promised;
+use kayak_core::released;
 use kayak_engine::drill::{Interruption, Measured, Target, Unhealthy};
 use serde::Serialize;
 
@@ -38,6 +39,7 @@ pub struct Outcome {
     acknowledged: usize,
     /// Acknowledged objects that do not exist; null if unknown.
     lost: Option<Vec<String>>,
+    #[serde(flatten, serialize_with = "released::unhealthy")]
     unhealthy: Vec<Unhealthy>,
     /// The limits on an otherwise idle machine.
     promised: Promised,
@@ -184,6 +186,19 @@ mod tests {
             unhealthy: Vec::new(),
             promised: Promised { writes: Some(10), back: None, well: Some(9) },
         }
+    }
+
+    #[test]
+    fn json_has_the_fields_of_all_releases() {
+        let unhealthy = vec![Unhealthy { what: "DNS".into(), reason: Some("no answer".into()) }];
+        let times = |gap, again| serde_json::json!({ "gap": gap, "again": again });
+        let listed = serde_json::json!([{ "what": "DNS", "reason": "no answer", "because": "no answer" }]);
+        let expected = serde_json::json!({
+            "fault": "etcd", "nodes": ["controller-1"], "recovered": true, "writes": times(2.52, 2.44), "reads": times(0.31, 0.0),
+            "back": 4.0, "well": 12.0, "held": 0.0, "acknowledged": 87, "lost": [], "unhealthy": listed, "unwell": listed,
+            "promised": { "writes": 10, "back": null, "well": 9 },
+        });
+        assert_eq!(serde_json::json!(Outcome { unhealthy, ..outcome() }), expected);
     }
 
     #[test]

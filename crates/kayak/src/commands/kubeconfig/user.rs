@@ -155,6 +155,8 @@ fn output(
             "user": user.name, "groups": user.groups, "role": user.role.map(Role::name),
             "namespace": user.namespace, "until": until, "file": file,
             "kubeconfig": file.is_none().then(|| kubeconfig.expose()),
+            // The name of `user` in the first release.
+            "person": user.name,
         }))?;
         return Ok(ExitCode::SUCCESS);
     }

@@ -2,6 +2,7 @@ use std::process::ExitCode;
 
 use kayak_core::cluster::Role;
 use kayak_core::plan::ContainerState;
+use kayak_core::released;
 use kayak_engine::status::{self, NodeReport};
 use serde::Serialize;
 
@@ -13,6 +14,7 @@ use crate::status_text::{REMOTE, role_name, state_name};
 #[derive(Serialize)]
 struct Row {
     name: String,
+    #[serde(flatten, serialize_with = "released::desired")]
     desired: bool,
     /// Whether it is a node of another machine.
     joined: bool,
@@ -25,6 +27,7 @@ struct Row {
     address: Option<String>,
     kubelet: Option<String>,
     /// Why the node is not ready, or why that is unknown.
+    #[serde(flatten, serialize_with = "released::reason")]
     reason: Option<String>,
 }
 
