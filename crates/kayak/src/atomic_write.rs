@@ -95,7 +95,11 @@ fn keep_owner(new: &File, old: &std::fs::Metadata) -> io::Result<()> {
     if (old.uid(), old.gid()) == (current.uid(), current.gid()) {
         return Ok(());
     }
-    fchown(new, Some(old.uid()), Some(old.gid()))
+    match fchown(new, Some(old.uid()), Some(old.gid())) {
+        // `sudo chown $USER` leaves root's group, which the user cannot give to a file. The mode gives groups no access.
+        Err(error) if error.kind() == ErrorKind::PermissionDenied && old.uid() == current.uid() => Ok(()),
+        changed => changed,
+    }
 }
 
 /// The lock file that kubectl uses too (client-go, `clientcmd.lockFile`).

@@ -39,6 +39,8 @@ pub fn kubeconfig_behind_sudo_belongs_to_the_user(cluster: &Cluster) {
     succeed(&mut sudo(&[]));
     assert_eq!(kubectl(&["--context=kayak-e2e", "get", "nodes", "-o", "name"]), "node/controller-0");
     assert_eq!(kubectl(&["config", "current-context"]), "work");
+    // As after `sudo cp` and `sudo chown $USER`.
+    chown(&file, None, Some(0)).unwrap();
     succeed(&mut sudo(&["--use"]));
     assert_eq!(kubectl(&["config", "current-context"]), "kayak-e2e");
     expect(0, &mut sudo(&["--remove", "--output=json"]), &[r#""removed":true"#]);
