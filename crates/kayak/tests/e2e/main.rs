@@ -105,7 +105,6 @@ const ONE_NODE: Scenarios<stage::OnCluster> = scenarios![
     node::every_listener_has_an_owner_and_a_narrow_address,
     node::bundled_images_are_pinned,
     status::status_of_healthy_cluster_is_complete,
-    json_fields::commands_print_the_fields_of_all_releases,
     status::hung_api_is_reported_and_node_commands_work_without_it,
     status::status_names_blocking_webhook_and_its_fix,
     status::status_names_missing_dns_service_and_its_fix,
@@ -174,6 +173,8 @@ const ALONE_SOAK: Scenarios<fn()> = scenarios![
 ];
 
 const ONE_NODE_SOAK: Scenarios<stage::OnCluster> = scenarios![
+    // Unit tests in `kayak/src/report/tests.rs` and `kayak-core/src/released.rs` check renamed fields.
+    json_fields::commands_print_the_fields_of_all_releases,
     // `kayak-core/tests/planning/one_node.rs`, and `recovery::recover_restores_…` for the command.
     repairs::deleted_node_is_registered_again,
     // `kayak-core/tests/checkpoints/user_pods.rs`, and unit tests in `kayak-agent/src/checkpoint/user_pods`.
