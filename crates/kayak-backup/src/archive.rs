@@ -2,6 +2,7 @@
 //!
 //! `backup.json` comes first. tar needs the size of a file in advance, so streams are stored in parts: `NAME.parts/NUMBER`.
 
+use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 
 use age::stream::StreamWriter;
@@ -9,12 +10,15 @@ use camino::{Utf8Component, Utf8Path, Utf8PathBuf};
 use fs_err as fs;
 use fs_err::os::unix::fs::OpenOptionsExt as _;
 use kayak_core::backup::Manifest;
+use kayak_core::budget::{Budget, TAR_HEADERS};
 use kayak_core::format::{self, FormatError};
 use kayak_core::pki::Secret;
 
-use crate::{BackupError, Encrypted, Recipients};
+use crate::{BackupError, Encrypted, Recipients, limits};
 
 const MANIFEST: &str = "backup.json";
+/// The directory with the keys, named as in an asset directory.
+pub const KEYS: &str = "keys";
 const PARTS: &str = ".parts/";
 /// No entry is larger.
 const PART_SIZE: usize = 1 << 20;
@@ -26,12 +30,14 @@ pub struct Writer<W: Write> {
     /// The name of the current stream, and its bytes that are in no part yet.
     pending: (String, Vec<u8>),
     parts: u64,
+    bytes: u64,
 }
 
 impl<W: Write> Writer<W> {
     pub fn new(output: W, recipients: &Recipients, manifest: &Manifest) -> Result<Self, BackupError> {
         let compressed = zstd::Encoder::new(recipients.encryptor()?.wrap_output(output)?, COMPRESSION)?;
-        let mut writer = Self { tar: tar::Builder::new(compressed), pending: Default::default(), parts: 0 };
+        let mut writer =
+            Self { tar: tar::Builder::new(compressed), pending: Default::default(), parts: 0, bytes: 0 };
         writer.entry(MANIFEST, format::write(manifest).map_err(FormatError::from)?.as_bytes())?;
         Ok(writer)
     }
@@ -67,6 +73,9 @@ impl<W: Write> Writer<W> {
     }
 
     fn entry(&mut self, name: &str, content: &[u8]) -> io::Result<()> {
+        // Headers, compression and encryption add less than a hundredth to the file.
+        self.bytes += content.len() as u64;
+        limits::FILE.check(self.bytes + self.bytes / 100)?;
         let mut header = tar::Header::new_gnu();
         header.set_size(content.len() as u64);
         header.set_mode(0o600);
@@ -82,15 +91,34 @@ pub fn unpack(
     directory: &Utf8Path,
     wanted: impl Fn(&Utf8Path) -> bool,
 ) -> Result<Manifest, BackupError> {
-    let mut archive = tar::Archive::new(zstd::Decoder::new(backup.decrypt(secret)?)?);
+    unpack_tar(zstd::Decoder::new(backup.decrypt(secret)?)?, directory, wanted)
+}
+
+pub(crate) fn unpack_tar(
+    tar: impl Read,
+    directory: &Utf8Path,
+    wanted: impl Fn(&Utf8Path) -> bool,
+) -> Result<Manifest, BackupError> {
+    let for_one_entry = PART_SIZE as u64 + TAR_HEADERS;
+    let budget = Budget::new(for_one_entry);
+    let mut archive = tar::Archive::new(budget.reader(tar));
     let entries = archive.entries().map_err(BackupError::damaged)?;
-    let mut entries = entries.map(|entry| entry.and_then(read).map_err(BackupError::damaged));
+    let mut entries = entries
+        .map(|entry| entry.and_then(read).map_err(BackupError::damaged))
+        .inspect(|_| budget.set(for_one_entry));
     let manifest = match entries.next().transpose()? {
         Some((name, content)) if name == MANIFEST => format::read(&content)?,
         _ => return Err(BackupError::Damaged(format!("it has no `{MANIFEST}`"))),
     };
+    let (mut names, mut bytes, mut bytes_of_keys) = (BTreeSet::new(), 0, 0);
     for entry in entries {
         let (name, content) = entry?;
+        bytes += content.len() as u64;
+        bytes_of_keys += if name.starts_with(KEYS) { content.len() as u64 } else { 0 };
+        names.insert(name.clone());
+        limits::FILE.check(bytes)?;
+        limits::KEYS.check(bytes_of_keys)?;
+        limits::FILES.check(names.len() as u64)?;
         let path = directory.join(&name);
         fs::create_dir_all(path.parent().unwrap_or(directory))?;
         let mut file = fs::OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
@@ -164,6 +192,27 @@ mod tests {
             changed[at] ^= 1;
             assert!(open(&bytes[..at], &key).is_err() && open(&changed, &key).is_err(), "{at}");
         }
+    }
+
+    #[test]
+    fn oversized_header_names_and_keys_are_refused() {
+        let (public, key) = generate_key();
+        let recipients = Recipients::public_keys(std::slice::from_ref(&public)).unwrap();
+        let refusal = |add: &dyn Fn(&mut Writer<Vec<u8>>)| {
+            let mut writer =
+                Writer::new(Vec::new(), &recipients, &serde_json::from_str(JSON).unwrap()).unwrap();
+            add(&mut writer);
+            open(&writer.finish().unwrap(), &key).unwrap_err().to_string()
+        };
+        assert!(refusal(&|it| it.add_file(&"a".repeat(2 << 20), b"").unwrap()).contains("too much data"));
+        assert!(refusal(&|it| it.add_file("keys/a", &vec![0; 65 << 20]).unwrap()).contains("at most 64 MiB"));
+        let many = |it: &mut Writer<_>| (0..=10_000).for_each(|n| it.add_file(&n.to_string(), b"").unwrap());
+        assert!(refusal(&many).contains("at most 10,000 files"));
+
+        let header = format!("age-encryption.org/v1\n{}--- end\n", "-> a\n\n".repeat(30_000));
+        assert!(matches!(open(header.as_bytes(), &key), Err(BackupError::TooLarge(_))));
+        assert!(matches!(Encrypted::new(io::repeat(0)), Err(BackupError::Damaged(_))));
+        assert!(matches!(Recipients::public_keys(&vec![public; 65]), Err(BackupError::TooLarge(_))));
     }
 
     #[test]

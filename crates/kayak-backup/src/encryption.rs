@@ -2,13 +2,19 @@
 
 #![expect(deprecated, reason = "X25519: post-quantum public keys have 2000 characters, and need `age` 1.3")]
 
-use std::io::{BufReader, Read, Write as _};
+use std::io::{BufReader, Chain, Cursor, Read, Write as _};
 
 use age::secrecy::ExposeSecret as _;
-use age::{DecryptError, Decryptor, Encryptor, Identity, IdentityFile, pq, scrypt, x25519};
+use age::{DecryptError, Decryptor, Encryptor, Identity, pq, scrypt, x25519};
 use kayak_core::pki::Secret;
 
-use crate::BackupError;
+use crate::{BackupError, identity, limits};
+
+/// How every file of `age` begins.
+pub(crate) const MAGIC: &[u8] = b"age-encryption.org/";
+/// The part of the header for one recipient; a post-quantum key needs 26 lines.
+const LINES_OF_RECIPIENT: u64 = 32;
+const LONGEST_HEADER: u64 = 256 << 10;
 
 /// scrypt's cost as a power of two, as in the program `age`: 256 MiB of memory. The library would choose it by the speed of
 /// the machine, and a slower machine would refuse the backup.
@@ -25,6 +31,7 @@ impl Recipients {
     }
 
     pub fn public_keys(keys: &[String]) -> Result<Self, BackupError> {
+        limits::RECIPIENTS.check(keys.len() as u64)?;
         let mut recipients = Self(Vec::new());
         for (number, key) in (1..).zip(keys) {
             recipients.0.push(match key.parse::<pq::Recipient>() {
@@ -60,11 +67,20 @@ pub fn generate_key() -> (String, Secret) {
 }
 
 /// A backup whose header was read.
-pub struct Encrypted<R>(Decryptor<BufReader<R>>);
+pub struct Encrypted<R>(Decryptor<BufReader<Chain<Cursor<Vec<u8>>, R>>>);
 
 impl<R: Read> Encrypted<R> {
-    pub fn new(file: R) -> Result<Self, BackupError> {
-        Decryptor::new_buffered(BufReader::new(file)).map(Self).map_err(BackupError::damaged)
+    pub fn new(mut file: R) -> Result<Self, BackupError> {
+        let mut start = Vec::new();
+        file.by_ref().take(LONGEST_HEADER).read_to_end(&mut start)?;
+        let end = (0..).zip(start.split(|byte| *byte == b'\n')).find(|(_, line)| line.starts_with(b"--- "));
+        let Some((lines, _)) = end.filter(|_| start.starts_with(MAGIC)) else {
+            return Err(BackupError::Damaged("it has no header of `age`".into()));
+        };
+        limits::RECIPIENTS.check(lines / LINES_OF_RECIPIENT)?;
+        Decryptor::new_buffered(BufReader::new(Cursor::new(start).chain(file)))
+            .map(Self)
+            .map_err(BackupError::damaged)
     }
 
     pub fn has_passphrase(&self) -> bool {
@@ -78,9 +94,7 @@ impl<R: Read> Encrypted<R> {
             identity.set_max_work_factor(WORK_FACTOR + 2);
             vec![Box::new(identity)]
         } else {
-            IdentityFile::from_buffer(secret.expose().as_bytes())?
-                .into_identities()
-                .map_err(|_| BackupError::WrongKey)?
+            identity::parse(secret)?
         };
         self.0.decrypt(identities.iter().map(|it| it.as_ref() as &dyn Identity)).map_err(
             |error| match error {

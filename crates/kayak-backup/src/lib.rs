@@ -2,14 +2,23 @@
 
 mod archive;
 mod encryption;
+#[cfg(any(test, fuzzing))]
+mod fuzz;
+mod identity;
+mod limits;
 mod name;
 mod s3;
 mod store;
 
-pub use archive::{Writer, unpack};
+pub use archive::{KEYS, Writer, unpack};
 pub use encryption::{Encrypted, Recipients, generate_key};
+#[cfg(fuzzing)]
+pub use fuzz::decode;
+pub use identity::KeyFile;
+pub use limits::TooLarge;
 pub use name::{Kind, Name};
-pub use store::{Draft, Store};
+pub use s3::{CredentialsError, select_profile};
+pub use store::{Draft, Store, Trial};
 
 use kayak_core::format::FormatError;
 
@@ -19,10 +28,10 @@ pub enum BackupError {
     File(#[from] std::io::Error),
     #[error(transparent)]
     S3(#[from] object_store::Error),
-    #[error("S3 needs `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`")]
-    NoCredentials,
-    #[error("line {0} of the credentials for S3 is no known setting such as `AWS_REGION=…`")]
-    Credentials(usize),
+    #[error("failed to connect to S3")]
+    Unreachable(#[source] object_store::Error),
+    #[error(transparent)]
+    Credentials(#[from] CredentialsError),
     /// The text is left out: it may be a private key.
     #[error("recipient {0} is no public key of `age`")]
     Recipient(usize),
@@ -38,6 +47,12 @@ pub enum BackupError {
     Format(#[from] FormatError),
     #[error("`{0}` has other content than was written")]
     ReadBack(String),
+    #[error("`{location}` was stored and is kept, but could not be read back")]
+    Unverified { location: String, source: Box<Self> },
+    #[error(transparent)]
+    TooLarge(#[from] TooLarge),
+    #[error("the file with the private key cannot be used: {0}")]
+    Identity(String),
     #[error("`{0}` exists already")]
     Exists(String),
     #[error("the newest backup is unknown, because `{0}` has a date in the future")]

@@ -54,6 +54,7 @@ impl Name {
     pub fn series(&self, mut all: Vec<Self>) -> Vec<Self> {
         all.retain(|it| (&it.cluster, it.kind) == (&self.cluster, self.kind) && it.time <= self.time);
         all.sort_by(|one, other| other.cmp(one));
+        all.dedup();
         all
     }
 }

@@ -1,5 +1,9 @@
 //! The places that store backups: directories and S3.
 
+mod verify;
+
+pub use verify::Trial;
+
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, ErrorKind, Seek as _, Write};
@@ -12,13 +16,13 @@ use kayak_core::backup::{LastBackup, S3_SCHEME};
 use kayak_core::join::CLOCK_SKEW;
 use kayak_core::object::hex;
 use kayak_core::pki::Secret;
-use rustix::fs::{Advice, fadvise};
 use tempfile::{NamedTempFile, TempPath};
 use time::OffsetDateTime;
 
+use self::verify::marker;
 use crate::name::EXTENSION;
 use crate::s3::Bucket;
-use crate::{BackupError, Name};
+use crate::{BackupError, Name, limits};
 
 /// The prefix of files that are being written.
 const PARTIAL: &str = ".kayak-partial-";
@@ -71,9 +75,7 @@ impl Store {
 
     /// Lists the backups that kayak has named, the oldest first.
     pub async fn list(&self) -> Result<Vec<Name>, BackupError> {
-        let mut names: Vec<_> = self.files().await?.iter().filter_map(|file| Name::parse(file)).collect();
-        names.sort();
-        Ok(names)
+        Ok(names(&self.files().await?))
     }
 
     /// Returns the path or URL of a backup.
@@ -112,39 +114,37 @@ impl Store {
         Ok(Draft { file, path: Some(path), written: Checksum::new() })
     }
 
-    /// Stores a backup, and reads it back. One that differs is removed.
-    pub async fn commit(&self, mut draft: Draft, name: &Name) -> Result<LastBackup, BackupError> {
-        let (file, location, mut found) = (self.file_name(name), self.location(name), Checksum::new());
+    /// Stores a backup, and reads it back. One that differs is removed, and one that cannot be read is kept.
+    pub async fn commit(&self, draft: Draft, name: &Name) -> Result<LastBackup, BackupError> {
+        let (file, sha256) = (self.file_name(name), draft.written.hex());
         if let Some(bucket) = &self.bucket {
+            self.mark_unverified(&file, &sha256).await?;
             bucket.upload(&file, &draft.file).await?;
-            if let Err(error) = bucket.download(&file, &mut found).await {
-                // The schedule would take it for a good one.
-                let _also_failed = bucket.delete(&file).await;
-                return Err(error);
-            }
-        } else {
+        } else if let Some(path) = draft.path {
             draft.file.sync_all()?;
-            // Read the disk, not the cache.
-            fadvise(&draft.file, 0, None, Advice::DontNeed).map_err(io::Error::from)?;
-            draft.file.rewind()?;
-            io::copy(&mut draft.file, &mut found)?;
-        }
-        let sha256 = draft.written.hex();
-        if found.hex() != sha256 {
-            self.delete(&file).await?;
-            return Err(BackupError::ReadBack(location));
-        }
-        if let Some(path) = draft.path {
-            path.persist(&location).map_err(io::Error::from)?;
+            self.mark_unverified(&file, &sha256).await?;
+            path.persist(self.location(name)).map_err(io::Error::from)?;
             fs::File::open(&self.directory)?.sync_all()?;
         }
-        Ok(LastBackup { time: name.time, bytes: draft.file.metadata()?.len(), location, sha256 })
+        let bytes = self.verify(&file, &sha256).await?;
+        Ok(LastBackup { time: name.time, bytes, location: self.location(name), sha256 })
     }
 
-    /// Deletes all but `keep` backups of the [series](Name::series) that ends with `newest`.
+    /// Deletes what is older than `keep` verified backups of the [series](Name::series) that ends with `newest`.
     pub async fn prune(&self, newest: &Name, keep: u32) -> Result<(), BackupError> {
-        for name in newest.series(self.list().await?).iter().skip(keep as usize) {
-            self.delete(&name.to_string()).await?;
+        let files = self.files().await?;
+        // A failed upload leaves a marker without a backup.
+        let marked: Vec<_> =
+            files.iter().filter_map(|file| verify::marked(file)).map(str::to_owned).collect();
+        let mut kept = 0;
+        for name in newest.series([names(&files), names(&marked)].concat()).iter().map(Name::to_string) {
+            if kept < keep {
+                kept += u32::from(!marked.contains(&name));
+                continue;
+            }
+            for file in [marker(&name), name].iter().rev().filter(|file| files.contains(file)) {
+                self.delete(file).await?;
+            }
         }
         Ok(())
     }
@@ -167,7 +167,9 @@ impl Store {
         };
         let location = self.directory.join(&file).into_string();
         let Some(bucket) = &self.bucket else {
-            return Ok((location.clone(), fs::File::open(location)?.into()));
+            let file = fs::File::open(&location)?;
+            limits::FILE.check(file.metadata()?.len())?;
+            return Ok((location, file.into()));
         };
         let mut copy = tempfile::tempfile_in(scratch)?;
         bucket.download(&file, &mut copy).await?;
@@ -193,6 +195,12 @@ impl Store {
     }
 }
 
+fn names(files: &[String]) -> Vec<Name> {
+    let mut names: Vec<_> = files.iter().filter_map(|file| Name::parse(file)).collect();
+    names.sort();
+    names
+}
+
 impl Write for Draft {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.file.write_all(bytes)?;
@@ -204,21 +212,25 @@ impl Write for Draft {
     }
 }
 
-struct Checksum(Context);
+struct Checksum {
+    digest: Context,
+    bytes: u64,
+}
 
 impl Checksum {
     fn new() -> Self {
-        Self(Context::new(&SHA256))
+        Self { digest: Context::new(&SHA256), bytes: 0 }
     }
 
     fn hex(self) -> String {
-        hex(self.0.finish().as_ref())
+        hex(self.digest.finish().as_ref())
     }
 }
 
 impl Write for Checksum {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.update(bytes);
+        self.digest.update(bytes);
+        self.bytes += bytes.len() as u64;
         Ok(bytes.len())
     }
 

@@ -3,7 +3,7 @@
 use crate::layout::Descriptor;
 
 /// Returns this machine's architecture, as Go and OCI call it.
-pub(crate) fn own() -> &'static str {
+pub fn own() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",

@@ -6,7 +6,7 @@
 //!
 //! All functions block; async callers run them on a separate thread.
 
-mod architecture;
+pub mod architecture;
 mod archive;
 pub mod build;
 mod bundle;

@@ -67,6 +67,7 @@ pub use numbering::{MAX_CONTROLLERS, Role};
 pub use quantity::Quantity;
 pub use ranges::Ranges;
 pub use reference::{reference, settings};
+pub(crate) use registries::is_authority;
 pub use registries::{ProxyServer, RegistrySettings};
 pub use scalar::Scalar;
 use schema::Subschema;

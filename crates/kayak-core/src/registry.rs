@@ -1,13 +1,13 @@
 //! Files and variables with which containerd and the kubelet pull images.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::json;
 
 use crate::cluster::Cluster;
+use crate::config::RegistrySettings;
 use crate::pki::{KeyStore, MissingKey, RegistryKeys, Secret};
 
 /// The file from which the kubelet reads the passwords of registries.
@@ -31,22 +31,28 @@ pub(crate) fn files(cluster: &Cluster, keys: &KeyStore) -> Result<BTreeMap<Strin
     let mut files = BTreeMap::new();
     for registry in &cluster.config.registries {
         let directory = format!("{REGISTRIES_DIR}/{}", registry.name);
-        let url = registry.url();
-        let mut hosts =
-            format!("server = \"{url}\"\n\n[host.\"{url}\"]\ncapabilities = [\"pull\", \"resolve\"]\n");
-        if registry.ca.is_some() {
-            let path = format!("{directory}/ca.crt");
-            // Writing to a string cannot fail.
-            let _ = writeln!(hosts, "ca = \"{path}\"");
+        let ca = registry.ca.as_ref().map(|_| format!("{directory}/ca.crt"));
+        files.insert(format!("{directory}/hosts.toml"), hosts(registry, ca.as_deref()));
+        if let Some(path) = ca {
             files.insert(path, known(keys, &registry.name, "CA", |known| known.ca.as_ref())?.clone());
         }
-        files.insert(format!("{directory}/hosts.toml"), hosts);
     }
     let written: Vec<_> = files.keys().map(|path| format!("{path}\n")).collect();
     files.insert(WRITTEN.into(), written.concat());
     // Also without any, so that a password is removed.
     files.insert(LOGINS.into(), logins(cluster, keys)?.expose().to_owned());
     Ok(files)
+}
+
+/// Returns containerd's `hosts.toml`. containerd tries `server` last, with the settings at the top of the file.
+fn hosts(registry: &RegistrySettings, ca: Option<&str>) -> String {
+    let ca = ca.map(|path| format!("ca = \"{path}\"\n")).unwrap_or_default();
+    let (url, path) = (registry.url(), if registry.has_api_path() { "override_path = true\n" } else { "" });
+    let server = match registry.fallback_url() {
+        Some(own) => format!("server = \"{own}\"\n{ca}"),
+        None => format!("server = \"{url}\"\n{path}"),
+    };
+    format!("{server}\n[host.\"{url}\"]\ncapabilities = [\"pull\", \"resolve\"]\n{ca}{path}")
 }
 
 /// Returns the passwords in the format of Docker's `config.json`.
@@ -123,6 +129,31 @@ network: { proxy: { https: 'http://192.0.2.8:3128', except: [.example.org] } }
         let files = files(&resolve(CONFIG).unwrap(), &keys()).unwrap();
         let listed: Vec<_> = files.iter().map(|(path, content)| format!("{path}\n{content}")).collect();
         insta::assert_snapshot!(listed.join("\n"));
+    }
+
+    #[test]
+    fn mirrors_fall_back_to_the_registry_unless_it_would_get_their_password() {
+        let login = "username: a, passwordFile: p";
+        let (hub, harbor) = ("https://registry-1.docker.io", "https://harbor.example/v2/hub");
+        for (settings, server, host, overridden_paths) in [
+            (login.to_owned(), hub, hub, 0),
+            (
+                "endpoint: 'https://nexus.example/repository/hub'".into(),
+                hub,
+                "https://nexus.example/repository/hub",
+                0,
+            ),
+            (format!("endpoint: '{harbor}'"), hub, harbor, 1),
+            (format!("endpoint: '{harbor}', fallback: false"), harbor, harbor, 2),
+            (format!("endpoint: '{harbor}', {login}"), harbor, harbor, 2),
+            (format!("endpoint: '{harbor}', {login}, fallback: true"), hub, harbor, 1),
+        ] {
+            let cluster = resolve(&format!("registries: [{{ name: docker.io, {settings} }}]")).unwrap();
+            let file = hosts(&cluster.config.registries[0], None);
+            assert!(file.starts_with(&format!("server = \"{server}\"\n")), "{settings}: {file}");
+            assert!(file.contains(&format!("[host.\"{host}\"]")), "{settings}: {file}");
+            assert_eq!(file.matches("override_path = true").count(), overridden_paths, "{settings}: {file}");
+        }
     }
 
     #[test]

@@ -1,7 +1,14 @@
 //! Loads a user's images into nodes.
 
 mod archive;
+mod contents;
 pub mod docker;
+#[cfg(any(test, fuzzing))]
+mod fuzz;
+
+pub use contents::Unusable;
+#[cfg(fuzzing)]
+pub use fuzz::decode;
 
 use std::fmt;
 use std::fs::File;
@@ -9,7 +16,7 @@ use std::io::{self, Seek as _};
 use std::time::SystemTime;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use kayak_bundle::is_own_image;
+use kayak_core::image_name::normalize;
 use kayak_core::registry::{LOADED, LOADED_FILE};
 
 use crate::driver::{Driver, DriverError, ExecIo, NodeId};
@@ -21,8 +28,8 @@ const LOAD: &str = include_str!("images/load.sh");
 pub enum ImageError {
     #[error("failed to read `{images}`")]
     Read { images: Source, source: io::Error },
-    #[error("`{images}` has an image named `{name}`, and `kayak.local` is for the cluster's own images")]
-    Reserved { images: Source, name: String },
+    #[error("`{images}` cannot be loaded")]
+    Unusable { images: Source, source: Unusable },
     #[error(transparent)]
     Node(#[from] DriverError),
     #[error("containerd on node `{node}` rejects `{images}`: {stderr}")]
@@ -63,18 +70,18 @@ pub struct Images {
 }
 
 impl Images {
-    /// Copies images, and refuses those that would replace the cluster's own. The copy uses disk space in `scratch` until
-    /// this is dropped.
+    /// Copies images under the names that the kubelet looks for. Refuses those that no pod could use, or that would replace
+    /// the cluster's own. The copy uses disk space in `scratch` until this is dropped.
     pub async fn read(images: Source, name: Option<&str>, scratch: &Utf8Path) -> Result<Self, ImageError> {
         let (name, scratch) = (name.map(str::to_owned), scratch.to_owned());
         let read = tokio::task::spawn_blocking(move || {
             let fail = |source| ImageError::Read { images: images.clone(), source };
+            let refuse = |source| ImageError::Unusable { images: images.clone(), source };
+            let name = name.as_deref().map(normalize).transpose().map_err(|error| refuse(error.into()))?;
             let copy = tempfile::tempfile_in(&scratch).map_err(fail)?;
-            let texts = archive::copy(&images, io::BufWriter::new(&copy)).map_err(fail)?;
-            match texts.into_iter().chain(name.clone()).find(|name| is_own_image(name)) {
-                Some(name) => Err(ImageError::Reserved { images, name }),
-                None => Ok(Self { source: images, name, copy, id: id() }),
-            }
+            let copied = archive::copy(&images, name.as_deref(), io::BufWriter::new(&copy));
+            copied.map_err(|error| error.downcast().map_or_else(fail, refuse))?;
+            Ok(Self { source: images, name, copy, id: id() })
         });
         read.await.map_err(ImageError::Task)?
     }
@@ -123,30 +130,4 @@ pub async fn remove(driver: &dyn Driver, node: &NodeId, names: &[String]) -> Res
 
 fn id() -> u128 {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |now| now.as_nanos())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn images_with_reserved_names_are_refused() {
-        let scratch = tempfile::tempdir().unwrap();
-        let scratch = Utf8Path::from_path(scratch.path()).unwrap();
-        let index = scratch.join("index.json");
-        for (key, own) in [
-            ("io.containerd.image.name", "kayak.local/kubernetes:v1.36.3"),
-            ("org.opencontainers.image.ref.name", "docker.io/KAYAK.local/pause@sha256:00"),
-        ] {
-            std::fs::write(&index, format!(r#"{{"manifests":[{{"annotations":{{"{key}":"{own}"}}}}]}}"#))
-                .unwrap();
-            let refused =
-                Images::read(Source::File(scratch.into()), None, scratch).await.err().unwrap().to_string();
-            assert!(refused.contains(&format!("`{own}`")), "{refused}");
-        }
-        std::fs::write(&index, "{}").unwrap();
-        assert!(Images::read(Source::File(scratch.into()), Some("example/web:1"), scratch).await.is_ok());
-        let refused = Images::read(Source::File(scratch.into()), Some("kayak.local/etcd:v3"), scratch).await;
-        assert!(matches!(refused, Err(ImageError::Reserved { name, .. }) if name == "kayak.local/etcd:v3"));
-    }
 }

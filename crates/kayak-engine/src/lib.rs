@@ -39,3 +39,6 @@ pub mod support;
 pub mod upgrade;
 pub mod volumes;
 pub mod webhooks;
+
+#[cfg(fuzzing)]
+pub use images::decode;

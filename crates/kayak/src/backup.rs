@@ -1,5 +1,6 @@
 //! Makes and opens backups.
 
+pub mod bucket;
 mod opened;
 pub mod scheduled;
 
@@ -9,7 +10,7 @@ use std::collections::BTreeMap;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_agent::etcd::Members;
-use kayak_backup::{Draft, Kind, Name, Recipients, Store, Writer};
+use kayak_backup::{BackupError, Draft, KEYS, Kind, Name, Recipients, Store, Writer, select_profile};
 use kayak_core::backup::{LAST_BACKUP_KEY, LastBackup, Manifest, Origin};
 use kayak_core::object::digest;
 use kayak_core::pki::{KeyStore, Secret};
@@ -21,8 +22,6 @@ use crate::configuration::read;
 use crate::context::Context;
 use crate::error::CommandError;
 
-/// The directory of a backup with the keys, named as in an asset directory.
-const KEYS: &str = "keys";
 /// The directory of a backup with the volumes, `NODE.tar` each.
 pub const VOLUMES: &str = "volumes";
 
@@ -98,12 +97,18 @@ pub struct S3Args {
     /// A file with `AWS_ACCESS_KEY_ID=…` and similar lines; by default the environment, or `backup.s3CredentialsFile`
     #[arg(long, value_name = "FILE")]
     s3_credentials_file: Option<Utf8PathBuf>,
+
+    /// The profile to use, if that file has several as `~/.aws/credentials` does
+    #[arg(long, value_name = "NAME", env = "AWS_PROFILE")]
+    s3_profile: Option<String>,
 }
 
 impl S3Args {
     pub fn store(&self, cx: &Context, location: &str) -> Result<Store, CommandError> {
         let credentials = match (&self.s3_credentials_file, cx.cluster_name()) {
-            (Some(path), _) => Some(read_secret(path)?),
+            (Some(path), _) => Some(
+                select_profile(&read_secret(path)?, self.s3_profile.as_deref()).map_err(BackupError::from)?,
+            ),
             (None, Ok(name)) if std::env::var_os("AWS_ACCESS_KEY_ID").is_none() => {
                 asset_dir::read_keys(&cx.dirs.assets(&name))?.s3_credentials
             }

@@ -1,11 +1,11 @@
 //! The configuration of a cluster, and the assets rendered from it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
+use std::io::{self, Read as _};
 use std::sync::LazyLock;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use kayak_backup::{Recipients, Store};
+use kayak_backup::{BackupError, Recipients, Store, select_profile};
 use kayak_core::access::configuration;
 use kayak_core::assets::{Assets, Edited};
 use kayak_core::cluster::{Cluster, Images};
@@ -173,14 +173,16 @@ impl Configuration {
     }
 
     /// Also checks the form of credentials and public keys, which would fail on the nodes only.
-    fn backup_credentials(&self, kept: &KeyStore) -> Result<Option<Secret>, CommandError> {
+    pub fn backup_credentials(&self, kept: &KeyStore) -> Result<Option<Secret>, CommandError> {
         let (backup, kept) = (&self.config.backup, kept.s3_credentials.as_ref().map(Secret::expose));
         let credentials = backup
             .s3_credentials_file
             .as_ref()
             .map(|path| self.file(path, kept))
             .transpose()?
-            .map(Secret::new);
+            .map(|text| select_profile(&Secret::new(text), backup.s3_profile.as_deref()))
+            .transpose()
+            .map_err(BackupError::from)?;
         let is_here = self.given && self.config.machines.is_empty();
         if let Some(missing) = backup.directory.as_ref().filter(|path| is_here && !path.is_dir()) {
             return Err(CommandError::usage(format!("`backup.directory: {missing}` does not exist"))
@@ -250,7 +252,8 @@ const REVIEW: &str =
 fn require_same_access(stored: &Config, kept: &Config) -> Result<(), CommandError> {
     let access = |config: &Config| {
         let logins: BTreeSet<_> = config.machines.iter().map(|machine| machine.connect.clone()).collect();
-        (logins, config.registries.clone(), config.pki.clone(), config.backup.s3_credentials_file.clone())
+        let s3 = (config.backup.s3_credentials_file.clone(), config.backup.s3_profile.clone());
+        (logins, config.registries.clone(), config.pki.clone(), s3)
     };
     if access(stored) == access(kept) {
         return Ok(());
@@ -287,5 +290,30 @@ fn standard_input() -> Result<String, CommandError> {
 
 /// Reads a file that the user named.
 pub fn read(path: &Utf8Path) -> Result<String, CommandError> {
-    Ok(fs_err::read_to_string(path)?)
+    let bytes = read_bytes(path)?;
+    // Windows PowerShell writes UTF-16.
+    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        let (units, odd) = rest.as_chunks();
+        String::from_utf16(&units.iter().copied().map(unit).collect::<Vec<_>>())
+            .ok()
+            .filter(|_| odd.is_empty())
+    };
+    let text = match bytes.as_slice() {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        _ => String::from_utf8(bytes).ok(),
+    };
+    text.ok_or_else(|| CommandError::usage(format!("`{path}` is no text in UTF-8")).hint("save it as UTF-8"))
+}
+
+/// Reads a small file that the user named: a configuration, credentials, a key or a certificate.
+pub fn read_bytes(path: &Utf8Path) -> Result<Vec<u8>, CommandError> {
+    const LONGEST: usize = 4 << 20;
+    let mut bytes = Vec::new();
+    fs_err::File::open(path)?.take(LONGEST as u64 + 1).read_to_end(&mut bytes)?;
+    if bytes.len() > LONGEST {
+        return Err(CommandError::usage(format!("`{path}` is longer than {} MiB", LONGEST >> 20))
+            .hint("check that it is the right file; nothing was changed"));
+    }
+    Ok(bytes)
 }

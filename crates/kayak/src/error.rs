@@ -4,7 +4,7 @@ use std::error::Error;
 use std::process::ExitCode;
 
 use kayak_agent::etcd::{AdoptError, MembersError};
-use kayak_backup::BackupError;
+use kayak_backup::{BackupError, CredentialsError};
 use kayak_bundle::{BuildError, CatalogError};
 use kayak_core::backup::NotRestorable;
 use kayak_core::chain::{chain, messages};
@@ -166,12 +166,8 @@ fn advise(error: &(dyn Error + Send + Sync + 'static)) -> (Kind, Vec<String>) {
         let hint = "if `kayak certs rotate-ca` was interrupted, run it again; nothing was changed";
         return (Kind::Usage, vec![hint.into()]);
     }
-    if let Some(ImageError::Reserved { .. }) = error.downcast_ref() {
-        let hints = [
-            "nothing was loaded; rename the image, for example with `docker tag`, and save it again",
-            "`kayak bundle import` imports a bundle",
-        ];
-        return (Kind::Usage, hints.map(str::to_owned).into());
+    if let Some(ImageError::Unusable { source, .. }) = error.downcast_ref() {
+        return (Kind::Usage, vec![crate::commands::image::remedy(source), "nothing was loaded".into()]);
     }
     if let Some(build) = error.downcast_ref::<BuildError>() {
         return (Kind::Failed, build_hints(build));
@@ -318,9 +314,24 @@ fn data(error: &(dyn Error + Send + Sync + 'static)) -> Option<(Kind, &'static s
         return Some((Kind::Failed, "`kayak recover` finds the cause and repairs it"));
     }
     Some(match error.downcast_ref()? {
-        BackupError::File(_) | BackupError::S3(_) | BackupError::Encrypt(_) => return None,
+        BackupError::File(_) | BackupError::Encrypt(_) => return None,
+        BackupError::S3(_) => {
+            (Kind::Failed, "check the bucket's name, `AWS_REGION`, the keys and their rights")
+        }
+        BackupError::Unreachable(_) => (Kind::Failed, "check `AWS_ENDPOINT_URL` and the network"),
+        BackupError::Unverified { .. } => (
+            Kind::Failed,
+            "check the disk, or the key's right to read and the provider's download cap; `kayak backup show` checks the backup",
+        ),
+        BackupError::Credentials(CredentialsError::NoProfile { .. }) => {
+            (Kind::Usage, "name one with `--s3-profile` or `backup.s3Profile`")
+        }
+        BackupError::Identity(_) => (
+            Kind::Usage,
+            "name the file that `kayak backup keygen` or `age-keygen` wrote; nothing was changed",
+        ),
         BackupError::ReadBack(_) => (Kind::Failed, "it was removed; check the disk or the store"),
-        BackupError::NoCredentials | BackupError::Credentials(_) => (
+        BackupError::Credentials(_) => (
             Kind::Usage,
             "write `NAME=VALUE` lines into the file of `--s3-credentials-file` or `backup.s3CredentialsFile`",
         ),
@@ -337,6 +348,7 @@ fn data(error: &(dyn Error + Send + Sync + 'static)) -> Option<(Kind, &'static s
         | BackupError::Exists(_)
         | BackupError::Empty(_)
         | BackupError::WrongKey
+        | BackupError::TooLarge(_)
         | BackupError::Format(_) => (Kind::Usage, "nothing was changed"),
     })
 }

@@ -60,11 +60,23 @@ pub fn check(cx: &Context, cluster: &Cluster, ignored: &[String]) -> Result<(), 
     found.retain(|finding| !running || finding.name == PATH_MISSING);
     let (refused, mut reported): (Vec<_>, Vec<_>) = found.into_iter().partition(is_refused);
     reported.retain(|finding| finding.severity != Severity::Unknown);
-    let all: Vec<_> = refused.iter().chain(&reported).collect();
+    let place =
+        if cluster.machines.is_empty() { "this machine as it is" } else { "its machines as they are" };
+    conclude(cx, &refused, &reported, &format!("cluster `{}` cannot run on {place}", cluster.name()))
+}
+
+/// Prints the `reported` findings, and fails with `refusal` if there are `refused` ones.
+pub fn conclude(
+    cx: &Context,
+    refused: &[Finding],
+    reported: &[Finding],
+    refusal: &str,
+) -> Result<(), CommandError> {
+    let all: Vec<_> = refused.iter().chain(reported).collect();
     if cx.output == Output::Json && !all.is_empty() {
         report::json(&json!({ "event": "preflight", "findings": all }))?;
     } else {
-        for finding in &reported {
+        for finding in reported {
             report::note(&text(finding));
         }
     }
@@ -72,10 +84,7 @@ pub fn check(cx: &Context, cluster: &Cluster, ignored: &[String]) -> Result<(), 
         return Ok(());
     }
     let list = refused.iter().map(text).collect::<Vec<_>>().join("\n");
-    let place =
-        if cluster.machines.is_empty() { "this machine as it is" } else { "its machines as they are" };
-    let message = format!("cluster `{}` cannot run on {place}:\n{list}", cluster.name());
-    Err(CommandError::usage(message)
+    Err(CommandError::usage(format!("{refusal}:\n{list}"))
         .hint("nothing was changed; `--ignore-preflight NAME` continues in spite of an error"))
 }
 

@@ -24,7 +24,8 @@ pub enum Output {
 pub fn init_logging(verbose: u8) {
     let level = ["warn", "info", "debug", "trace"][usize::from(verbose.min(3))];
     // Log messages of libraries are left out: their errors are causes of kayak's.
-    let own = ["kayak", "kayak_agent", "kayak_bundle", "kayak_engine"].map(|name| format!("{name}={level}"));
+    let own = ["kayak", "kayak_agent", "kayak_backup", "kayak_bundle", "kayak_engine"]
+        .map(|name| format!("{name}={level}"));
     let filter = EnvFilter::try_from_env("KAYAK_LOG").unwrap_or_else(|_| EnvFilter::new(own.join(",")));
     tracing_subscriber::fmt()
         .with_env_filter(filter)

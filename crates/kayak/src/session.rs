@@ -160,8 +160,9 @@ pub fn apply(
     args: &RunArgs,
 ) -> Result<ExitCode, CommandError> {
     require_own(cx, &configuration.config.name)?;
-    let session = Session::begin(cx, &block_on(configuration.resolve(cx))?, args)?;
-    session.apply(configuration, named, recorded)
+    let cluster = block_on(configuration.resolve(cx))?;
+    crate::backup::bucket::check(cx, configuration, &args.ignore_preflight)?;
+    Session::begin(cx, &cluster, args)?.apply(configuration, named, recorded)
 }
 
 /// Brings a cluster up from rendered assets.

@@ -20,9 +20,12 @@ pub struct BackupSettings {
     /// Bucket and prefix for the backups, such as `s3://backups/home`.
     pub s3: Option<String>,
     /// File with `AWS_ACCESS_KEY_ID=…` and `AWS_SECRET_ACCESS_KEY=…`, and if needed `AWS_ENDPOINT_URL=…` and
-    /// `AWS_REGION=…`, one a line. Its content is not stored in the API.
+    /// `AWS_REGION=…`, one a line, or a file such as `~/.aws/credentials`. Its content is not stored in the API.
     #[schemars(with = "Option<String>")]
     pub s3_credentials_file: Option<Utf8PathBuf>,
+    /// Profile to use if that file has several. Default: `default`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub s3_profile: Option<String>,
     /// Public keys in the format of `age`, as `kayak backup keygen` prints them. Each private key opens the backups.
     pub recipients: Vec<String>,
     /// Time between two backups, in `d`, `h`, `m` or `s`.
@@ -37,6 +40,7 @@ impl Default for BackupSettings {
             directory: None,
             s3: None,
             s3_credentials_file: None,
+            s3_profile: None,
             recipients: Vec::new(),
             every: "24h".into(),
             keep: 7,

@@ -72,6 +72,7 @@ pub const EFFECTS: &[(&str, Effect)] = &[
     ("backup.directory", Effect::Restart),
     ("backup.s3", Effect::Rollout),
     ("backup.s3CredentialsFile", Effect::Rollout),
+    ("backup.s3Profile", Effect::Rollout),
     ("backup.recipients", Effect::Rollout),
     ("backup.every", Effect::Rollout),
     ("backup.keep", Effect::Rollout),

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::Config;
 use super::path::Path;
 use super::problem::Problem;
+use crate::image_name::DOCKER_HUB;
 
 /// An image registry that needs a CA, a password or another address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -17,10 +18,15 @@ pub struct RegistrySettings {
     /// Host and optional port, as in image names.
     #[schemars(example = "registry.example.com:5000")]
     pub name: String,
-    /// URL at which nodes reach the registry, or a mirror of it. Default: `https://` and the name.
+    /// URL at which nodes reach the registry, or a mirror of it; it may have a path. Default: `https://` and the name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(example = "https://192.0.2.7:5000")]
     pub endpoint: Option<String>,
+    /// Whether nodes try the registry itself when `endpoint` fails or lacks an image. Default: only without `username`,
+    /// because the registry would get the password too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(example = false)]
+    pub fallback: Option<bool>,
     /// Path of a PEM file with additional CAs for the registry's certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>", example = "registry-ca.crt")]
@@ -38,7 +44,25 @@ pub struct RegistrySettings {
 
 impl RegistrySettings {
     pub fn url(&self) -> String {
-        self.endpoint.clone().unwrap_or_else(|| format!("https://{}", self.name))
+        self.endpoint.clone().unwrap_or_else(|| self.own_url())
+    }
+
+    /// Returns the URL to try after [`Self::url`].
+    pub fn fallback_url(&self) -> Option<String> {
+        // With the same host, `endpoint` only corrects the scheme or the path.
+        let is_other =
+            |own: &String| split_url(own).map(|url| url.0) != split_url(&self.url()).map(|url| url.0);
+        Some(self.own_url()).filter(|own| self.fallback.unwrap_or(self.username.is_none()) && is_other(own))
+    }
+
+    /// Whether the path of [`Self::url`] replaces `/v2`, as that of Harbor's proxy caches does.
+    pub fn has_api_path(&self) -> bool {
+        split_url(&self.url()).is_some_and(|(_, path)| path.split('/').any(|part| part == "v2"))
+    }
+
+    fn own_url(&self) -> String {
+        // `https://docker.io` is the web site.
+        format!("https://{}", if self.name == DOCKER_HUB { "registry-1.docker.io" } else { &self.name })
     }
 }
 
@@ -77,7 +101,7 @@ pub(super) fn problems(config: &Config, problems: &mut Vec<Problem>) {
             );
         }
         let url = registry.url();
-        if registry.endpoint.is_some() && !is_url(&url) {
+        if registry.endpoint.is_some() && split_url(&url).is_none() {
             let message = format!("`{url}` is not the URL of a registry");
             refuse("endpoint", message, "such as `https://192.0.2.7:5000`");
         }
@@ -129,12 +153,19 @@ fn proxy(proxy: &ProxyServer, problems: &mut Vec<Problem>) {
 
 /// Whether a text is an HTTP URL without a path.
 fn is_url(text: &str) -> bool {
-    let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
-    rest.is_some_and(|rest| is_authority(rest.strip_suffix('/').unwrap_or(rest)))
+    split_url(text).is_some_and(|(_, path)| path.is_empty())
+}
+
+/// Returns the authority and the path of an HTTP URL. The path needs no escaping in a URL or in TOML.
+fn split_url(text: &str) -> Option<(&str, &str)> {
+    let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"))?;
+    let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
+    let is_path = path.chars().all(|c| c.is_ascii_alphanumeric() || "-_.~/".contains(c));
+    (is_authority(authority) && is_path).then_some((authority, path))
 }
 
 /// Whether a text is a host with an optional port. Stricter than RFC 3986: the name becomes part of a path.
-fn is_authority(text: &str) -> bool {
+pub(crate) fn is_authority(text: &str) -> bool {
     let inner = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-');
     let (host, port) = match text.rsplit_once(':') {
         Some((host, port)) if !port.ends_with(']') => (host, Some(port)),

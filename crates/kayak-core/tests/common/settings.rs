@@ -53,6 +53,7 @@ pub(crate) const CHANGES: &[(&str, &str, &str)] = &[
         BACKUP,
         "backup: { directory: /srv, recipients: [age1a], s3CredentialsFile: s3.env }",
     ),
+    ("backup.s3Profile", BACKUP, "backup: { directory: /srv, recipients: [age1a], s3Profile: nas }"),
     ("backup.recipients", BACKUP, "backup: { directory: /srv, recipients: [age1b] }"),
     ("backup.every", BACKUP, "backup: { directory: /srv, recipients: [age1a], every: 1h }"),
     ("backup.keep", BACKUP, "backup: { directory: /srv, recipients: [age1a], keep: 2 }"),

@@ -1,109 +1,171 @@
-//! Copies a user's image archive and collects the names in it.
+//! Copies a user's image archive, without programs of the machine.
 //!
 //! Nodes get the copy: containerd then reads exactly the validated entries, and a malformed archive cannot hide a name by
 //! being parsed differently.
 
-use std::fmt;
 use std::io::{self, BufReader, Read, Write};
 use std::path::{Component, Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 
-use camino::Utf8Path;
-use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use flate2::read::MultiGzDecoder;
+use fs_err as fs;
+use kayak_core::budget::{Budget, TAR_HEADERS};
 use tar::{Archive, Builder, EntryType, Header};
 
 use super::Source;
+use super::contents::{Contents, DOCKER_MANIFEST, OCI_INDEX, Unusable};
 
-/// The files from which containerd reads names: the index of an OCI layout and the list of `docker save`. It ignores names
-/// in nested indexes (`core/transfer/local/import.go`).
-const INDEXES: [&str; 2] = ["index.json", "manifest.json"];
+/// Of all files, after decompression.
+const MOST_BYTES: u64 = 128 << 30;
+const MOST_ENTRIES: usize = 100_000;
 /// containerd's own limit (`core/images/archive/importer.go`).
-const LONGEST_INDEX: u64 = 20 << 20;
-/// The magic number of Zstandard.
-const ZSTD: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
+const LONGEST_JSON: u64 = 20 << 20;
+/// What may follow the last entry: `tar` fills its last record with zeros.
+const LONGEST_PADDING: u64 = 16 << 20;
 
-/// Copies images, and returns all strings of their indexes: names are among them.
-pub(super) fn copy(from: &Source, to: impl Write) -> io::Result<Vec<String>> {
-    let path = match from {
-        Source::File(path) => path,
-        Source::Docker(image) => return copy_archive(image.open()?, to),
-    };
-    let mut child = start(path)?;
-    let output = child.stdout.take().ok_or_else(|| io::Error::other("the program has no output"))?;
-    let texts = copy_archive(output, to)?;
-    let status = child.wait()?;
-    if status.success() {
-        Ok(texts)
-    } else {
-        Err(io::Error::other(format!("reading it ended with {status}")))
+/// Copies images. `name` is the one that the user gave. An error that the input causes contains an [`Unusable`].
+pub(super) fn copy(from: &Source, name: Option<&str>, to: impl Write) -> io::Result<()> {
+    match from {
+        Source::Docker(image) => copy_archive(image.open()?, name, to),
+        Source::File(path) if path.is_dir() => copy_directory(path.as_std_path(), name, to),
+        Source::File(path) => {
+            let file = fs::File::open(path)?;
+            if file.metadata()?.len() > MOST_BYTES {
+                return Err(too_large());
+            }
+            copy_archive(file, name, to)
+        }
     }
 }
 
-/// Starts `tar` for a directory, and `gzip` for a file, which also copies uncompressed ones.
-fn start(path: &Utf8Path) -> io::Result<Child> {
-    let mut command = if path.is_dir() {
-        let mut tar = Command::new("tar");
-        tar.args(["--create", "--directory", path.as_str(), "."]).stdin(Stdio::null());
-        tar
-    } else {
-        let mut gzip = Command::new("gzip");
-        gzip.args(["--decompress", "--stdout", "--force"]).stdin(std::fs::File::open(path)?);
-        gzip
-    };
-    command.stdout(Stdio::piped()).spawn()
+fn too_large() -> io::Error {
+    Unusable::TooLarge(format!("{} GiB or {MOST_ENTRIES} files", MOST_BYTES >> 30)).into()
 }
 
-fn copy_archive(mut from: impl Read, to: impl Write) -> io::Result<Vec<String>> {
-    // `gzip` may write its first byte separately.
-    let mut first = Vec::new();
-    from.by_ref().take(ZSTD.len() as u64).read_to_end(&mut first)?;
-    let mut input = BufReader::new(first.as_slice().chain(from));
-    let texts = if first == ZSTD {
-        copy_entries(zstd::Decoder::with_buffer(&mut input)?, to)
+fn malformed(error: io::Error) -> io::Error {
+    if error.raw_os_error().is_some() {
+        error
     } else {
-        copy_entries(&mut input, to)
-    }?;
-    // The sender would fail if its output was closed early.
-    io::copy(&mut input, &mut io::sink())?;
-    Ok(texts)
+        Unusable::Malformed(error.to_string().escape_debug().to_string()).into()
+    }
 }
 
-/// Copies each file and link with a new header.
-fn copy_entries(from: impl Read, to: impl Write) -> io::Result<Vec<String>> {
-    let (mut copy, mut texts) = (Builder::new(to), Vec::new());
-    for entry in Archive::new(from).entries()? {
-        let mut entry = entry?;
-        let path = plain(&entry.path()?)?;
-        let mut header = Header::new_gnu();
-        header.set_mode(0o644);
+fn copy_directory(root: &Path, name: Option<&str>, to: impl Write) -> io::Result<()> {
+    if ![OCI_INDEX, DOCKER_MANIFEST].iter().any(|index| root.join(index).exists()) {
+        return Err(Unusable::NoIndex.into());
+    }
+    let (mut copy, mut directories) = (Output::new(to), vec![PathBuf::new()]);
+    while let Some(directory) = directories.pop() {
+        for entry in fs::read_dir(root.join(&directory))? {
+            let entry = entry?;
+            // Links to files are followed, since containerd ignores links in a layout.
+            let (path, target) = (directory.join(entry.file_name()), fs::metadata(entry.path())?);
+            copy.count(target.len())?;
+            if entry.file_type()?.is_dir() {
+                directories.push(path);
+            } else if target.is_file() {
+                copy.add_file(&path, target.len(), fs::File::open(entry.path())?)?;
+            }
+        }
+    }
+    copy.finish(name)
+}
+
+pub(super) fn copy_archive(from: impl Read, name: Option<&str>, to: impl Write) -> io::Result<()> {
+    let (mut copy, budget) = (Output::new(to), Budget::new(TAR_HEADERS));
+    let mut archive = Archive::new(budget.reader(decompressed(from)?));
+    for entry in archive.entries()? {
+        let entry = entry.map_err(malformed)?;
+        let (path, size) = (plain(&entry.path()?).map_err(malformed)?, entry.size());
+        copy.count(size)?;
+        budget.set(size + TAR_HEADERS);
         // containerd ignores all other types.
         match entry.header().entry_type() {
-            EntryType::Regular if INDEXES.iter().any(|index| path == Path::new(index)) => {
-                let mut index = Vec::new();
-                entry.take(LONGEST_INDEX + 1).read_to_end(&mut index)?;
-                if index.len() as u64 > LONGEST_INDEX {
-                    return Err(io::Error::other(format!("`{}` is too long", path.display())));
-                }
-                texts.extend(strings(&index)?);
-                header.set_size(index.len() as u64);
-                copy.append_data(&mut header, path, index.as_slice())?;
-            }
-            EntryType::Regular => {
-                let size = entry.size();
-                header.set_size(size);
-                copy.append_data(&mut header, path, (&mut entry).take(size))?;
-            }
-            EntryType::Symlink => {
-                let target = entry.link_name()?.unwrap_or_default().into_owned();
-                header.set_entry_type(EntryType::Symlink);
-                header.set_size(0);
-                copy.append_link(&mut header, path, target)?;
-            }
+            EntryType::Regular => copy.add_file(&path, size, entry)?,
+            EntryType::Symlink => copy.add_link(&path, &entry.link_name()?.unwrap_or_default())?,
             _ => {}
         }
     }
-    copy.into_inner()?.flush()?;
-    Ok(texts)
+    // The checksum of a compressed file is at its end, and a sender would fail if its output was closed early.
+    budget.set(LONGEST_PADDING);
+    io::copy(&mut archive.into_inner(), &mut io::sink()).map_err(malformed)?;
+    copy.finish(name)
+}
+
+/// Recognizes the compression by its magic number.
+fn decompressed<'a>(mut from: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
+    let mut magic = Vec::new();
+    from.by_ref().take(4).read_to_end(&mut magic)?;
+    let input = BufReader::new(io::Cursor::new(magic.clone()).chain(from));
+    Ok(match magic[..] {
+        [0x1f, 0x8b, ..] => Box::new(MultiGzDecoder::new(input)),
+        [0x28, 0xb5, 0x2f, 0xfd] => Box::new(zstd::Decoder::with_buffer(input)?),
+        [0xfd, b'7', b'z', b'X'] => return Err(Unusable::Compression("xz").into()),
+        [b'B', b'Z', b'h', _] => return Err(Unusable::Compression("bzip2").into()),
+        _ => Box::new(input),
+    })
+}
+
+/// The copy. Each file and link gets a new header.
+struct Output<W: Write> {
+    tar: Builder<W>,
+    contents: Contents,
+    bytes: u64,
+    entries: usize,
+}
+
+impl<W: Write> Output<W> {
+    fn new(to: W) -> Self {
+        Self { tar: Builder::new(to), contents: Contents::default(), bytes: 0, entries: 0 }
+    }
+
+    /// Checks the limits before an entry is read.
+    fn count(&mut self, size: u64) -> io::Result<()> {
+        (self.bytes, self.entries) = (self.bytes.saturating_add(size), self.entries + 1);
+        if self.bytes > MOST_BYTES || self.entries > MOST_ENTRIES { Err(too_large()) } else { Ok(()) }
+    }
+
+    fn add_file(&mut self, path: &Path, size: u64, content: impl Read) -> io::Result<()> {
+        let is_index = [OCI_INDEX, DOCKER_MANIFEST].iter().any(|index| path == Path::new(index));
+        let mut content = content.take(size);
+        if size > LONGEST_JSON {
+            if is_index {
+                return Err(Unusable::TooLarge(format!(
+                    "{} MiB in `{}`",
+                    LONGEST_JSON >> 20,
+                    path.display()
+                ))
+                .into());
+            }
+            return self.tar.append_data(&mut header(size), path, content);
+        }
+        let mut bytes = Vec::new();
+        content.read_to_end(&mut bytes).map_err(malformed)?;
+        self.contents.add(path, &bytes)?;
+        if is_index {
+            Ok(())
+        } else {
+            self.tar.append_data(&mut header(bytes.len() as u64), path, bytes.as_slice())
+        }
+    }
+
+    fn add_link(&mut self, path: &Path, target: &Path) -> io::Result<()> {
+        let mut header = header(0);
+        header.set_entry_type(EntryType::Symlink);
+        self.tar.append_link(&mut header, path, target)
+    }
+
+    fn finish(mut self, name: Option<&str>) -> io::Result<()> {
+        let (path, index) = self.contents.into_index(name)?;
+        self.tar.append_data(&mut header(index.len() as u64), path, index.as_bytes())?;
+        self.tar.into_inner()?.flush()
+    }
+}
+
+fn header(size: u64) -> Header {
+    let mut header = Header::new_gnu();
+    header.set_mode(0o644);
+    header.set_size(size);
+    header
 }
 
 /// Normalises a path as containerd does, and refuses paths outside the archive.
@@ -118,70 +180,5 @@ fn plain(path: &Path) -> io::Result<PathBuf> {
     parts.collect()
 }
 
-/// Returns all strings of a JSON document except keys. Go's parser ignores the case of keys and merges duplicates, so
-/// looking names up by key would miss some.
-fn strings(json: &[u8]) -> Result<Vec<String>, serde_json::Error> {
-    let mut found = Vec::new();
-    let mut document = serde_json::Deserializer::from_slice(json);
-    Strings(&mut found).deserialize(&mut document)?;
-    document.end()?;
-    Ok(found)
-}
-
-struct Strings<'a>(&'a mut Vec<String>);
-
-impl<'de> DeserializeSeed<'de> for Strings<'_> {
-    type Value = ();
-
-    fn deserialize<D: Deserializer<'de>>(self, document: D) -> Result<(), D::Error> {
-        document.deserialize_any(self)
-    }
-}
-
-impl<'de> Visitor<'de> for Strings<'_> {
-    type Value = ();
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("JSON")
-    }
-
-    fn visit_str<E: Error>(self, text: &str) -> Result<(), E> {
-        self.0.push(text.to_owned());
-        Ok(())
-    }
-
-    fn visit_unit<E: Error>(self) -> Result<(), E> {
-        Ok(())
-    }
-
-    fn visit_bool<E: Error>(self, _: bool) -> Result<(), E> {
-        Ok(())
-    }
-
-    fn visit_i64<E: Error>(self, _: i64) -> Result<(), E> {
-        Ok(())
-    }
-
-    fn visit_u64<E: Error>(self, _: u64) -> Result<(), E> {
-        Ok(())
-    }
-
-    fn visit_f64<E: Error>(self, _: f64) -> Result<(), E> {
-        Ok(())
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<(), A::Error> {
-        while list.next_element_seed(Strings(self.0))?.is_some() {}
-        Ok(())
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
-        while map.next_key::<IgnoredAny>()?.is_some() {
-            map.next_value_seed(Strings(self.0))?;
-        }
-        Ok(())
-    }
-}
-
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use camino::{Utf8Path, Utf8PathBuf};
 use fs_err as fs;
 use kayak_agent::etcd::Client;
-use kayak_backup::{BackupError, Encrypted, unpack};
+use kayak_backup::{BackupError, Encrypted, KEYS, KeyFile, unpack};
 use kayak_bundle::Bundle;
 use kayak_core::backup::{Index, Manifest};
 use kayak_core::pki::{KeyStore, Secret};
@@ -14,7 +14,8 @@ use kayak_engine::asset_dir;
 use kayak_engine::disks::ETCD_LOGS;
 use kayak_engine::sandbox::{SNAPSHOT, Sandbox};
 
-use super::{KEYS, S3Args, VOLUMES, ask_passphrase, read_secret};
+use super::{S3Args, VOLUMES, ask_passphrase, read_secret};
+use crate::configuration::read_bytes;
 use crate::context::{Context, images};
 use crate::disks;
 use crate::error::CommandError;
@@ -31,8 +32,8 @@ pub struct SourceArgs {
     #[arg(short, long, value_name = "FILE")]
     identity: Option<Utf8PathBuf>,
 
-    /// A file with the passphrase, instead of a prompt
-    #[arg(long, value_name = "FILE", conflicts_with = "identity")]
+    /// A file with the passphrase of the backup or of the private key, instead of a prompt
+    #[arg(long, value_name = "FILE")]
     passphrase_file: Option<Utf8PathBuf>,
 
     #[command(flatten)]
@@ -83,10 +84,13 @@ impl SourceArgs {
     }
 
     fn secret(&self, is_passphrase: bool) -> Result<Secret, CommandError> {
-        match (is_passphrase, &self.passphrase_file, &self.identity) {
-            (true, Some(path), _) | (false, _, Some(path)) => read_secret(path),
-            (true, None, _) => ask_passphrase("Passphrase of the backup: "),
-            (false, _, None) => Err(CommandError::usage("the backup is encrypted for a public key")
+        let passphrase =
+            |prompt| self.passphrase_file.as_deref().map_or_else(|| ask_passphrase(prompt), read_secret);
+        match (is_passphrase, &self.identity) {
+            (true, _) => passphrase("Passphrase of the backup: "),
+            (false, Some(path)) => KeyFile::new(read_bytes(path).map_err(CommandError::of_usage)?)?
+                .open(|| passphrase("Passphrase of the private key: ")),
+            (false, None) => Err(CommandError::usage("the backup is encrypted for a public key")
                 .hint("name the file with the private key: `--identity FILE`")),
         }
     }

@@ -52,18 +52,25 @@ pub async fn run() -> Result<i64, CommandError> {
         tokio::time::sleep(Duration::from_secs(turn.unsigned_abs())).await;
         (left, backup) = next().await?;
     }
-    if left <= 0 {
+    // Reading back is tried again until the next backup is due, and status reports each failure.
+    let stored = if left <= 0 {
         let draft = store.begin(&backup.name, "/var".into()).await?;
         let recipients = Recipients::public_keys(&settings.recipients)?;
         let directory = draft_directory(&store, &backup.name, "/var".into());
         let write = backup.write(draft, &recipients, &members);
         let writer = disks::writing(PURPOSE, &directory, members.snapshot_size().await?, write).await?;
-        let mut stored = store.commit(writer.finish()?, &backup.name).await?;
-        if let Some(directory) = &settings.directory {
-            stored.location = directory.join(backup.name.to_string()).into();
+        left = every;
+        Some(store.commit(writer.finish()?, &backup.name).await?)
+    } else {
+        store.verify_newest(&backup.name).await?
+    };
+    if let Some(mut stored) = stored {
+        if let (Some(directory), Some(file)) =
+            (&settings.directory, Utf8Path::new(&stored.location).file_name())
+        {
+            stored.location = directory.join(file).into();
         }
         record(&members, &stored).await;
-        left = every;
     }
     store.prune(&backup.name, settings.keep).await?;
     Ok(left)

@@ -2,11 +2,12 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use camino::Utf8PathBuf;
+use kayak_core::image_name::normalize;
 use kayak_core::paths::ACTING_FILE;
 use kayak_core::plan::ContainerState;
 use kayak_engine::asset_dir;
 use kayak_engine::driver::{Driver, NodeId, reachable_nodes};
-use kayak_engine::images::{self, Images, Source, docker};
+use kayak_engine::images::{self, Images, Source, Unusable, docker};
 use serde::Serialize;
 
 use crate::context::{Context, block_on};
@@ -35,7 +36,7 @@ pub enum ImageCommand {
 
 #[derive(clap::Args)]
 pub struct LoadArgs {
-    /// The archive, or the directory of an OCI layout
+    /// The archive, which may be compressed with gzip or zstd, or the directory of an OCI layout; at most 128 GiB
     #[arg(required_unless_present = "docker")]
     archive: Option<Utf8PathBuf>,
 
@@ -97,6 +98,21 @@ fn load(cx: &Context, cluster: &str, args: LoadArgs) -> Result<(), CommandError>
     Ok(())
 }
 
+/// Says what to do about images that `load` refuses.
+pub fn remedy(reason: &Unusable) -> String {
+    match reason {
+        Unusable::Reserved(_) => {
+            "rename the image, for example with `docker tag`, and save it again; `kayak bundle import` imports a bundle".into()
+        }
+        Unusable::Name(_) => "before its tag, a name has lower-case letters, digits and `._-/`".into(),
+        Unusable::Nameless => "give it one with `--name`, such as `--name example/web:1`".into(),
+        Unusable::Platform { .. } => "pull or build the image with `--platform`, and save it again".into(),
+        Unusable::Compression(program) => format!("run `{program} -dc FILE | kayak image load /dev/stdin`"),
+        Unusable::TooLarge(_) => "save fewer images in one archive, or use a registry".into(),
+        Unusable::NoIndex | Unusable::Malformed(_) => "write the archive with `docker save` or `podman save`".into(),
+    }
+}
+
 async fn load_into_nodes(cx: &Context, cluster: &str, images: &Images) -> Result<Loaded, CommandError> {
     let driver = cx.driver();
     // Nodes of a machine that joined are workers until a controller's label makes them controllers.
@@ -131,13 +147,18 @@ fn remove(cx: &Context, cluster: &str, names: &[String]) -> Result<(), CommandEr
     let nodes = block_on(async {
         let driver = cx.driver();
         let places = places(driver.as_ref(), cluster).await?;
+        // Earlier versions have stored names as they were written.
+        let full = |name: &String| {
+            normalize(name).ok().filter(|_| !places.contains_key(name)).unwrap_or(name.clone())
+        };
+        let names: Vec<_> = names.iter().map(full).collect();
         if let Some(unknown) = names.iter().find(|name| !places.contains_key(*name)) {
             let error = CommandError::usage(format!("no running node has a loaded image `{unknown}`"));
             return Err(error.hint("`kayak image list` lists them; nothing was changed"));
         }
         let nodes = running(driver.as_ref(), cluster).await?;
         for node in &nodes {
-            images::remove(driver.as_ref(), node, names).await?;
+            images::remove(driver.as_ref(), node, &names).await?;
         }
         Ok(nodes.into_iter().map(|node| node.name).collect::<Vec<_>>())
     })?;

@@ -15,12 +15,22 @@ pub fn images_in_oci_layout_are_loaded(cluster: &Cluster) {
     assert!(loaded.contains("e2e.local/web-app:oci") && !loaded.contains("web:directory"), "{loaded}");
     let own = image::oci_archive("kayak.local/kubernetes:v1.36.7");
     cluster.expect(2, &["image", "load", own.to_str().unwrap()], &["`kayak.local/kubernetes:v1.36.7`"]);
+    let short = image::oci_archive("short:1");
+    let loaded = cluster.kayak(&["image", "load", short.to_str().unwrap(), "--name", "example/given"]);
+    assert_eq!(loaded, "docker.io/example/given:latest\ndocker.io/library/short:1\n");
+    for (pod, image) in [("short", "--image=short:1"), ("given", "--image=example/given")] {
+        let run = ["run", pod, image, "--image-pull-policy=Never", "--restart=Never"];
+        cluster.kubectl(&[&run[..], &["--", "cat", "/www/index.html"]].concat());
+    }
     // The policy of images with the tag `latest`: the kubelet pulls it from the node's own agent.
     let run =
         ["run", "oci", "--image=e2e.local/web-app:oci", "--image-pull-policy=Always", "--restart=Never"];
     cluster.kubectl(&[&run[..], &["--", "cat", "/www/index.html"]].concat());
-    cluster.wait_for(&["logs", "oci"], |log| log.contains("hello from a web server"));
-    cluster.kubectl(&["delete", "pod", "oci", "--now"]);
+    for pod in ["short", "given", "oci"] {
+        cluster.wait_for(&["logs", pod], |log| log.contains("hello from a web server"));
+    }
+    cluster.kubectl(&["delete", "pod", "short", "given", "oci", "--now"]);
+    cluster.kayak(&["image", "remove", "short:1", "example/given"]);
 }
 
 pub fn web_server_is_reachable_by_name_and_node_port(cluster: &Cluster) {

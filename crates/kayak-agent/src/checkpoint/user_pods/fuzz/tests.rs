@@ -1,10 +1,12 @@
-use fastrand::Rng;
 use kayak_core::checkpoint::user_pods::CHECKPOINT_ANNOTATION;
 use kayak_cri::v1::Container;
 use kayak_cri::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID};
 use serde_json::json;
 
 use super::*;
+
+#[path = "../../../../../../fuzz/mutation.rs"]
+mod mutation;
 
 const VARIANTS: u64 = 3000;
 
@@ -37,31 +39,9 @@ fn valid_inputs() -> Vec<Vec<u8>> {
     ]
 }
 
-fn damage(rng: &mut Rng, bytes: &mut Vec<u8>) {
-    for _ in 0..=rng.usize(..4) {
-        let at = rng.usize(..=bytes.len());
-        match rng.u8(..4) {
-            0 => bytes.truncate(at),
-            1 => bytes.insert(at, rng.u8(..)),
-            2 => drop(bytes.drain(at..(at + rng.usize(..20)).min(bytes.len()))),
-            _ => bytes.get_mut(at).into_iter().for_each(|byte| *byte = rng.u8(..)),
-        }
-    }
-}
-
 #[test]
 fn damaged_input_does_not_panic() {
-    for (i, valid) in valid_inputs().into_iter().enumerate() {
-        decode(&valid);
-        for seed in 0..VARIANTS {
-            let mut rng = Rng::with_seed(seed + VARIANTS * i as u64);
-            let mut bytes = valid.clone();
-            damage(&mut rng, &mut bytes);
-            decode(&bytes);
-            bytes.fill_with(|| rng.u8(..));
-            decode(&bytes);
-        }
-    }
+    mutation::run(valid_inputs(), VARIANTS, decode);
 }
 
 /// Otherwise the other test would only try early errors.
