@@ -81,6 +81,8 @@ soak-rounds: bundle ## Create and remove clusters, and kill kayak in between
 soak-alone soak-one-node soak-own-cluster soak-machines soak-six-nodes soak-six-node-changes soak-applications soak-backup soak-upgrades soak-conformance: soak-%: bundle ## All scenarios of a stage, some for longer
 	$(SOAK_TESTS) --test e2e -- '[$*]'
 
+soak-own-cluster: target/docker-registry
+
 soak-drills: bundle ## Every fault of `kayak drill` on one node
 	$(CARGO_TARGET)/kayak-bench drills --kayak $(KAYAK) --rounds $(DRILL_ROUNDS)
 

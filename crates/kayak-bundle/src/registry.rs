@@ -7,6 +7,7 @@ mod client;
 mod credentials;
 mod pull;
 mod push;
+mod retry;
 
 use std::fmt;
 use std::io;
@@ -17,6 +18,7 @@ use camino::Utf8PathBuf;
 use docker_credential::CredentialRetrievalError;
 use oci_client::errors::{OciDistributionError, OciErrorCode};
 
+pub use self::credentials::{Login, docker_config};
 pub use self::push::Artifact;
 
 use crate::bundle::OpenError;
@@ -63,12 +65,11 @@ impl Reference {
 }
 
 /// How to reach a registry. The connection always uses TLS.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct Access {
     /// A PEM file with the CAs to trust instead of the machine's.
     pub ca: Option<Utf8PathBuf>,
-    /// A file in the format of Docker's `config.json`, to read instead of that one.
-    pub auth_file: Option<Utf8PathBuf>,
+    pub login: Option<Login>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -107,6 +108,8 @@ pub enum RegistryError {
     Request { action: String, source: Box<OciDistributionError> },
     #[error("failed to download blob `{blob}`")]
     Download { blob: Digest, source: io::Error },
+    #[error("failed to store blob `{blob}`")]
+    Store { blob: Digest, source: io::Error },
     #[error("failed to compress blob `{blob}`")]
     Compress { blob: Digest, source: io::Error },
     #[error("failed to describe the bundle")]

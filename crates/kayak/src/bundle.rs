@@ -4,10 +4,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use camino::Utf8Path;
-use kayak_bundle::registry::{Access, Reference, RegistryError, Transfer, TransferEvent, TransferListener};
+use kayak_bundle::registry::{
+    Access, Login, Reference, RegistryError, Transfer, TransferEvent, TransferListener, docker_config,
+};
 use kayak_bundle::{BuildError, Bundle, Catalog, Options, build};
+use kayak_core::chain::chain;
 use kayak_engine::driver::Cause;
 
+use crate::invoking_user::InvokingUser;
 use crate::report::{Progress, TransferBar};
 
 /// The bundle of this release, by digest. `scripts/release` sets it.
@@ -79,7 +83,8 @@ pub fn obtain(
     if let Some(reference) = released
         && release_has(&Catalog::embedded()?, needed)
     {
-        pull(&reference.parse()?, &Access::default(), &options.bundle, progress)?;
+        let reference = reference.parse()?;
+        pull(&reference, &Access { ca: None, login: optional_login(&reference) }, &options.bundle, progress)?;
         if let Some(bundle) = Bundle::complete(&options.bundle, needed)? {
             return Ok(bundle);
         }
@@ -91,6 +96,26 @@ pub fn obtain(
 fn release_has(catalog: &Catalog, needed: &[String]) -> bool {
     let released = catalog.references();
     needed.iter().all(|image| released.contains(image))
+}
+
+/// Finds what `docker login` has stored for this process's user, else for the user behind sudo.
+pub fn stored_login(reference: &Reference) -> Result<Option<Login>, Cause> {
+    if let Some(login) = docker_config().map(|file| Login::find(reference, &file)).transpose()?.flatten() {
+        return Ok(Some(login));
+    }
+    let user = InvokingUser::of_process()?;
+    let Some(home) = user.home().ok().filter(|_| user.is_elevated()) else { return Ok(None) };
+    let file = home.join(".docker/config.json");
+    // The file may name a program to run.
+    Ok(user.run(|| if file.exists() { Login::find(reference, &file) } else { Ok(None) })??)
+}
+
+/// As [`stored_login`], for a pull: a public bundle needs none, so a broken credential helper must not prevent it.
+pub fn optional_login(reference: &Reference) -> Option<Login> {
+    stored_login(reference).unwrap_or_else(|error| {
+        tracing::warn!("pulling without a login: {}", chain(error.as_ref()));
+        None
+    })
 }
 
 pub fn pull(

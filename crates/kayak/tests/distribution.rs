@@ -2,19 +2,25 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod registry;
+
 use std::fmt::Write as _;
 use std::fs;
-use std::io::{BufRead as _, BufReader};
+use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
+use std::sync::Arc;
 
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
 
+use crate::registry::frontend::{Fault, Frontend};
+use crate::registry::{PASSWORD, PUBLIC, Process, USER};
+
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
-const PASSWORD: &str = "open-sesame-65-and-more";
 /// The password in the form of htpasswd (bcrypt, cost 5).
 const HASH: &str = "$2a$05$vAt11xpZr/MR9S/jnhRh8OUq.w6g1Ic8a5PeP5qQIabY2ozIv.Am.";
 /// Larger than a chunk of an upload.
@@ -22,9 +28,9 @@ const LAYER_SIZE: u64 = 600_000;
 
 /// CNCF's distribution with TLS and a password. Its directory also has the caches of the machines that use it.
 struct Registry {
+    _process: Process,
     directory: TempDir,
     address: String,
-    process: Child,
 }
 
 impl Registry {
@@ -37,23 +43,26 @@ impl Registry {
         for (name, text) in [
             ("tls.crt", pair.cert.pem()),
             ("tls.key", pair.signing_key.serialize_pem()),
-            ("htpasswd", format!("anna:{HASH}\n")),
-            ("registry.yaml", config.to_owned()),
+            ("htpasswd", format!("{USER}:{HASH}\n")),
         ] {
             fs::write(directory.path().join(name), text).unwrap();
         }
-        let mut process = Command::new(format!("{ROOT}/target/docker-registry"))
-            .args(["serve", "registry.yaml"])
-            .current_dir(&directory)
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("needs `make target/docker-registry`");
-        let mut log = BufReader::new(process.stderr.take().unwrap()).lines().map_while(Result::ok);
-        let address =
-            log.find_map(|line| Some(line.split_once("listening on ")?.1.split_once(',')?.0.to_owned()));
-        // A full pipe would block the registry.
-        std::thread::spawn(move || log.count());
-        let registry = Self { directory, address: address.expect("the registry has ended"), process };
+        let (process, address) = Process::start(directory.path(), config);
+        Self::logged_in(process, directory, address)
+    }
+
+    /// The same with tokens instead of htpasswd, and with redirects.
+    fn with_tokens() -> (Self, Arc<Frontend>) {
+        let directory = tempfile::tempdir().unwrap();
+        let [api, storage] =
+            ["127.0.0.1:0", "127.0.0.2:0"].map(|address| TcpListener::bind(address).unwrap());
+        let address = api.local_addr().unwrap().to_string();
+        let (process, frontend) = registry::with_tokens(directory.path(), api, storage, &[]);
+        (Self::logged_in(process, directory, address), frontend)
+    }
+
+    fn logged_in(process: Process, directory: TempDir, address: String) -> Self {
+        let registry = Self { _process: process, directory, address };
         registry.write_login("docker/config.json", PASSWORD);
         registry
     }
@@ -67,7 +76,7 @@ impl Registry {
     }
 
     fn write_login(&self, file: &str, password: &str) {
-        let login = json!({ "auths": { &self.address: { "username": "anna", "password": password } } });
+        let login = json!({ "auths": { &self.address: { "username": USER, "password": password } } });
         write(&self.path(file), login.to_string().as_bytes());
     }
 
@@ -125,14 +134,6 @@ impl Registry {
         let index = json!({ "schemaVersion": 2, "mediaType": "application/vnd.oci.image.index.v1+json", "manifests": images });
         write(&directory.join("index.json"), index.to_string().as_bytes());
         names.iter().map(|name| path(&layer(name))).collect()
-    }
-}
-
-impl Drop for Registry {
-    fn drop(&mut self) {
-        // Both fail only if the process has ended.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 
@@ -256,6 +257,84 @@ fn registry_needs_a_trusted_ca_and_the_password() {
         );
         registry.run("here", &[verb, &reference, "--ca", "tls.crt", "--authfile", "right.json"]);
     }
+}
+
+#[test]
+fn transfers_with_tokens_and_redirects_outlast_failures() {
+    let (registry, frontend) = Registry::with_tokens();
+    let reference = registry.reference("v1");
+    registry.write_bundle("here", ARCHITECTURE, &["etcd", "node"]);
+    let of_push = [
+        ("GET /token", Fault::Status(503)),
+        ("HEAD", Fault::Status(429)),
+        ("POST", Fault::Status(502)),
+        ("PUT /v2/kayak/bundle/blobs", Fault::Reset),
+        ("PUT /v2/kayak/bundle/manifests", Fault::Status(503)),
+    ];
+    let (by_digest, layers) =
+        frontend.with_faults(&of_push, || registry.transfer("here", "push", &reference));
+    assert_eq!(layers, 2);
+    let of_pull = [
+        ("GET /v2/ ", Fault::Reset),
+        ("GET /v2/kayak/bundle/manifests", Fault::Status(429)),
+        ("GET /docker", Fault::Status(503)),
+        ("GET /docker", Fault::Cut),
+    ];
+    frontend.with_faults(&of_pull, || registry.transfer("there", "pull", &reference));
+    let without_ranges = [("GET /docker", Fault::Cut), ("GET /docker", Fault::NoRange)];
+    frontend.with_faults(&without_ranges, || registry.transfer("third", "pull", &reference));
+    for machine in ["there", "third"] {
+        registry.run(machine, &["verify"]);
+        assert_eq!(registry.run(machine, &["ls"]), registry.run("here", &["ls"]));
+    }
+    frontend.with_faults(&[("PUT", Fault::NoLocation)], || registry.transfer("here", "push", &by_digest));
+}
+
+#[test]
+fn public_bundle_needs_no_working_credential_helper() {
+    let (registry, _) = Registry::with_tokens();
+    let (public, private) = (format!("{}/{PUBLIC}bundle:v1", registry.address), registry.reference("v1"));
+    registry.write_bundle("here", ARCHITECTURE, &["etcd"]);
+    registry.transfer("here", "push", &public);
+    registry.transfer("here", "push", &private);
+    write(&registry.path("docker/config.json"), br#"{ "credsStore": "absent" }"#);
+    registry.transfer("there", "pull", &public);
+    registry.refuse("there", &["pull", &private, "--ca", "tls.crt"], "docker login");
+    registry.refuse("here", &["push", &public, "--ca", "tls.crt"], "failed to read the credentials");
+}
+
+#[test]
+fn login_of_the_user_behind_sudo_is_read_with_their_rights() {
+    let (registry, _) = Registry::with_tokens();
+    registry.write_bundle("here", ARCHITECTURE, &["etcd"]);
+    let helper =
+        format!(r#"[ "$(id -u)" = 4321 ] && echo '{{ "Username": "{USER}", "Secret": "{PASSWORD}" }}'"#);
+    write(
+        &registry.path("docker-credential-test"),
+        format!("#!/bin/sh\nread -r registry\n{helper}").as_bytes(),
+    );
+    write(&registry.path(".docker/config.json"), br#"{ "credsStore": "test" }"#);
+    for path in ["", "docker-credential-test", ".docker", ".docker/config.json"] {
+        fs::set_permissions(registry.path(path), fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    let home = registry.directory.path().display();
+    write(&registry.path("passwd"), format!("anna:x:4321:4321::{home}:/bin/sh\n").as_bytes());
+    let mut push = Command::new("unshare");
+    push.args([
+        "--mount",
+        "sh",
+        "-c",
+        r#"mount --bind passwd /etc/passwd && exec "$@""#,
+        "sh",
+        env!("CARGO_BIN_EXE_kayak"),
+    ]);
+    push.args(["bundle", "push", &registry.reference("v1"), "--ca", "tls.crt"])
+        .current_dir(&registry.directory);
+    push.env_clear()
+        .env("PATH", format!("{home}:/usr/bin:/bin"))
+        .env("KAYAK_CACHE_DIR", registry.path("here"));
+    fail(&mut push, "docker login");
+    succeed(push.env("SUDO_UID", "4321").env("SUDO_GID", "4321"));
 }
 
 #[test]

@@ -1,22 +1,26 @@
 //! Blocking requests to one repository of a registry.
 
 use std::fs::File;
-use std::io::{self, Read as _, Write};
+use std::io::Write;
+use std::os::unix::fs::FileExt as _;
 use std::panic::resume_unwind;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
 use camino::Utf8Path;
 use futures::{StreamExt as _, stream};
 use oci_client::RegistryOperation;
-use oci_client::client::{Certificate, CertificateEncoding, ClientConfig};
+use oci_client::client::{BlobResponse, Certificate, CertificateEncoding, ClientConfig};
 use oci_client::errors::OciDistributionError;
 use oci_client::secrets::RegistryAuth;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::{self, PemObject as _};
 use tokio::runtime::Runtime;
 
-use super::{Access, Reference, RegistryError, TransferEvent, TransferListener, credentials};
+use super::retry::retry;
+use super::{Access, Login, Reference, RegistryError, TransferEvent, TransferListener};
 use crate::digest::{Digest, Hashing};
 use crate::layout::{Descriptor, MANIFEST_TYPE};
 
@@ -25,7 +29,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 const PULL_TIMEOUT: Duration = Duration::from_mins(1);
 /// The response to an upload begins after its last byte, so this limits the upload of a whole blob.
 const PUSH_TIMEOUT: Duration = Duration::from_hours(1);
-const CHUNK: u64 = 256 * 1024;
+const CHUNK: usize = 256 * 1024;
 
 pub(super) struct Client {
     runtime: Runtime,
@@ -55,7 +59,10 @@ impl Client {
         operation: RegistryOperation,
     ) -> Result<Self, RegistryError> {
         let (reference, registry) = (reference.0.clone(), reference.0.registry());
-        let auth = credentials::find(registry, access.auth_file.as_deref())?;
+        let auth = match access.login.clone() {
+            Some(Login { user, password }) => RegistryAuth::Basic(user, password),
+            None => RegistryAuth::Anonymous,
+        };
         let config = ClientConfig {
             tls_certs_only: access.ca.as_deref().map(authorities).transpose()?.unwrap_or_default(),
             // Registries disagree on the size of chunks, but all accept a blob in one request.
@@ -74,91 +81,126 @@ impl Client {
             .enable_all()
             .build()
             .map_err(RegistryError::Runtime)?;
-        runtime
-            .block_on(inner.auth(&reference, &auth, operation))
-            .map_err(failed(format!("connect to `{registry}`")))?;
+        let log_in = || runtime.block_on(inner.auth(&reference, &auth, operation));
+        retry(false, || log_in().map_err(failed(format!("connect to `{registry}`"))))?;
         Ok(Self { runtime, inner, auth, reference })
+    }
+
+    fn send<T>(
+        &self,
+        action: &str,
+        request: impl AsyncFn() -> Result<T, OciDistributionError>,
+    ) -> Result<T, RegistryError> {
+        retry(true, || self.runtime.block_on(request()).map_err(failed(action.to_owned())))
     }
 
     /// Returns the manifest. The library verifies the digest of the reference, if it has one.
     pub(super) fn manifest(&self) -> Result<Vec<u8>, RegistryError> {
-        let request = self.inner.pull_manifest_raw(&self.reference, &self.auth, &[MANIFEST_TYPE]);
-        let (content, _) = self.runtime.block_on(request).map_err(failed("get the manifest".to_owned()))?;
-        Ok(content.into())
+        let request =
+            async || self.inner.pull_manifest_raw(&self.reference, &self.auth, &[MANIFEST_TYPE]).await;
+        Ok(self.send("get the manifest", request)?.0.into())
     }
 
     pub(super) fn put_manifest(&self, content: &[u8]) -> Result<(), RegistryError> {
-        // With both a tag and a digest, the library would not set the tag.
-        let reference = match self.reference.tag() {
-            Some(tag) => oci_client::Reference::with_tag(
-                self.reference.registry().to_owned(),
-                self.reference.repository().to_owned(),
-                tag.to_owned(),
-            ),
-            None => self.reference.clone(),
-        };
-        let media_type = http::HeaderValue::from_static(MANIFEST_TYPE);
-        let request = self.inner.push_manifest_raw(&reference, content.to_vec(), media_type);
-        self.runtime.block_on(request).map(drop).map_err(failed("upload the manifest".to_owned()))
+        // With both a tag and a digest, the library would not set the tag. With only a digest, it panics if the answer has no
+        // `Location`; a digest in place of the tag gives the same URL.
+        let reference = oci_client::Reference::with_tag(
+            self.reference.registry().to_owned(),
+            self.reference.repository().to_owned(),
+            self.reference.tag().map_or_else(|| Digest::of(content).to_string(), str::to_owned),
+        );
+        let media_type = || http::HeaderValue::from_static(MANIFEST_TYPE);
+        let request = async || self.inner.push_manifest_raw(&reference, content.to_vec(), media_type()).await;
+        self.send("upload the manifest", request).map(drop)
     }
 
     pub(super) fn has(&self, blob: &Digest) -> Result<bool, RegistryError> {
-        self.runtime
-            .block_on(self.inner.blob_exists(&self.reference, &blob.to_string()))
-            .map_err(failed(format!("look for blob `{blob}`")))
+        let request = async || self.inner.blob_exists(&self.reference, &blob.to_string()).await;
+        self.send(&format!("look for blob `{blob}`"), request)
     }
 
-    /// Uploads the rest of a file. The registry verifies the digest.
+    /// Uploads a file. The registry verifies the digest.
     pub(super) fn upload(
         &self,
         blob: &Descriptor,
         content: File,
-        events: TransferListener,
+        events: &TransferListener,
     ) -> Result<(), RegistryError> {
-        let chunks = stream::iter(std::iter::from_fn(move || {
-            let mut chunk = Vec::new();
-            match (&content).take(CHUNK).read_to_end(&mut chunk) {
-                Ok(0) => None,
-                Ok(bytes) => {
-                    events(TransferEvent::Advanced { bytes: bytes as u64 });
-                    Some(Ok(chunk.into()))
-                }
-                Err(error) => Some(Err(error.into())),
-            }
-        }));
-        let digest = blob.digest.to_string();
-        let request = self.inner.push_blob_stream(&self.reference, chunks, &digest, Some(blob.size));
-        self.runtime.block_on(request).map(drop).map_err(failed(format!("upload blob `{digest}`")))
+        let (digest, size) = (blob.digest.to_string(), blob.size);
+        // A retry begins at the first byte, and reports only those that no attempt has reached.
+        let shared = Arc::new((content, Arc::clone(events), AtomicU64::new(0)));
+        let request = async || {
+            let shared = Arc::clone(&shared);
+            let chunks = stream::iter((0..size).step_by(CHUNK).map(move |start| {
+                let (content, events, reported) = &*shared;
+                let mut chunk = vec![0; usize::try_from(size - start).map_or(CHUNK, |left| left.min(CHUNK))];
+                content.read_exact_at(&mut chunk, start)?;
+                let end = start + chunk.len() as u64;
+                events(TransferEvent::Advanced {
+                    bytes: end.saturating_sub(reported.fetch_max(end, Ordering::Relaxed)),
+                });
+                Ok(chunk.into())
+            }));
+            self.inner.push_blob_stream(&self.reference, chunks, &digest, Some(size)).await
+        };
+        self.send(&format!("upload blob `{digest}`"), request).map(drop)
     }
 
-    /// Writes a blob to `out`, and fails unless it has the size and the digest of its descriptor.
+    /// Writes a blob to `out`, and fails unless it has the size and the digest of its descriptor. A retry continues at the
+    /// next byte.
     pub(super) fn download(
         &self,
         blob: &Descriptor,
         out: impl Write,
         advanced: impl Fn(u64),
     ) -> Result<(), RegistryError> {
-        let digest = blob.digest.to_string();
-        let interrupted = |source: io::Error| RegistryError::Download { blob: blob.digest.clone(), source };
-        let mut response = self
-            .runtime
-            .block_on(self.inner.pull_blob_stream(&self.reference, digest.as_str()))
-            .map_err(failed(format!("download blob `{digest}`")))?;
         let (mut out, mut size) = (Hashing::new(out), 0);
-        // The limit keeps a registry from filling the disk.
-        while size < blob.size
-            && let Some(chunk) = self.runtime.block_on(response.stream.next())
-        {
-            let chunk = chunk.map_err(interrupted)?;
-            out.write_all(&chunk).map_err(interrupted)?;
-            size += chunk.len() as u64;
-            advanced(chunk.len() as u64);
-        }
+        retry(true, || {
+            let (mut stream, mut position) = match self.open(&blob.digest, size)? {
+                BlobResponse::Partial(response) => (response.stream, size),
+                BlobResponse::Full(response) => (response.stream, 0),
+            };
+            // The limit keeps a registry from filling the disk.
+            while size < blob.size
+                && let Some(chunk) = self.runtime.block_on(stream.next())
+            {
+                let chunk =
+                    chunk.map_err(|source| RegistryError::Download { blob: blob.digest.clone(), source })?;
+                let new = usize::try_from(size - position)
+                    .ok()
+                    .and_then(|known| chunk.get(known..))
+                    .unwrap_or_default();
+                out.write_all(new)
+                    .map_err(|source| RegistryError::Store { blob: blob.digest.clone(), source })?;
+                position += chunk.len() as u64;
+                size += new.len() as u64;
+                advanced(new.len() as u64);
+            }
+            Ok(())
+        })?;
         if out.finish() == (blob.digest.clone(), blob.size) {
             Ok(())
         } else {
             Err(RegistryError::DamagedArtifact { blob: blob.digest.clone() })
         }
+    }
+
+    /// Requests a blob from `offset` on. A registry may send all of it.
+    fn open(&self, blob: &Digest, offset: u64) -> Result<BlobResponse, RegistryError> {
+        let digest = blob.to_string();
+        let response = if offset == 0 {
+            self.runtime
+                .block_on(self.inner.pull_blob_stream(&self.reference, digest.as_str()))
+                .map(BlobResponse::Full)
+        } else {
+            self.runtime.block_on(self.inner.pull_blob_stream_partial(
+                &self.reference,
+                digest.as_str(),
+                offset,
+                None,
+            ))
+        };
+        response.map_err(failed(format!("download blob `{digest}`")))
     }
 }
 

@@ -76,7 +76,7 @@ impl Artifact {
             let bytes = missing.iter().map(|(blob, _)| blob.size).sum();
             events(TransferEvent::Started { bytes });
             for (blob, content) in missing {
-                client.upload(&blob, content, events.clone())?;
+                client.upload(&blob, content, events)?;
             }
             client.put_manifest(&manifest)?;
             Ok(Transfer { reference, bytes })

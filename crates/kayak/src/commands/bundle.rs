@@ -2,10 +2,11 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use kayak_bundle::registry::{Access, Artifact, Reference, RegistryError, Transfer};
+use kayak_bundle::registry::{Access, Artifact, Login, Reference, RegistryError, Transfer};
 use kayak_bundle::{Bundle, Catalog, Options, build};
 use kayak_core::config::Config;
 use kayak_core::names::ADD_ONS;
+use kayak_engine::driver::Cause;
 use serde_json::json;
 
 use crate::bundle::{self, RELEASED, TransferError};
@@ -80,9 +81,18 @@ pub struct RegistryArgs {
     authfile: Option<Utf8PathBuf>,
 }
 
-impl From<RegistryArgs> for Access {
-    fn from(args: RegistryArgs) -> Self {
-        Self { ca: args.ca, auth_file: args.authfile }
+impl RegistryArgs {
+    /// `stored` finds the login unless a file is named.
+    fn access(
+        self,
+        reference: &Reference,
+        stored: impl FnOnce(&Reference) -> Result<Option<Login>, Cause>,
+    ) -> Result<Access, CommandError> {
+        let login = match &self.authfile {
+            Some(file) => Login::find(reference, file)?,
+            None => stored(reference).map_err(CommandError::from_cause)?,
+        };
+        Ok(Access { ca: self.ca, login })
     }
 }
 
@@ -117,11 +127,17 @@ pub fn run(cx: &Context, command: BundleCommand) -> Result<ExitCode, CommandErro
             )?;
         }
         BundleCommand::Push { reference, dry_run, registry } => {
-            push(cx, &directory, &reference, &registry.into(), dry_run)?;
+            let access = if dry_run {
+                Access::default()
+            } else {
+                registry.access(&reference, bundle::stored_login)?
+            };
+            push(cx, &directory, &reference, &access, dry_run)?;
         }
         BundleCommand::Pull { reference, registry } => {
+            let access = registry.access(&reference, |reference| Ok(bundle::optional_login(reference)))?;
             let progress = Progress::new(cx.output);
-            let transfer = bundle::pull(&reference, &registry.into(), &directory, &progress)?;
+            let transfer = bundle::pull(&reference, &access, &directory, &progress)?;
             progress.finish();
             print_transfer(cx, &transfer)?;
         }

@@ -45,6 +45,9 @@ mod processes;
 mod promotion;
 mod recovery;
 mod registries;
+#[path = "../registry/mod.rs"]
+#[expect(dead_code, reason = "only `distribution.rs` injects faults")]
+mod registry;
 mod repairs;
 mod scan;
 mod settings;

@@ -1,31 +1,36 @@
-//! Images from a registry with its own CA and a password, directly and through a proxy.
+//! Images from a registry with its own CA, tokens and redirects: directly, through a mirror, and through a proxy.
 //!
-//! The registry is CNCF's distribution, built from its Go module. Registry and proxy run on the internet of
-//! [`crate::ip_families`].
+//! Registry and proxy run on the internet of [`crate::ip_families`]. The proxy leads the name of Docker Hub to the
+//! registry too.
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};
-use std::net::{Shutdown, TcpListener, TcpStream};
-use std::path::{Path, PathBuf};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::cluster::{Cluster, FIRST, Running, empty_directory, eventually, scratch, succeed};
+use crate::cluster::{Cluster, FIRST, empty_directory, scratch, succeed};
 use crate::image::{self, hex};
 use crate::ip_families::World;
+use crate::registry::{self, PASSWORD, PUBLIC, Process, USER};
 use crate::status::base64;
 
-const MODULE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/registry");
-const USER: &str = "puller";
-const PASSWORD: &str = "open-sesame-65-and-more";
-/// The password in the form of htpasswd (bcrypt, cost 5).
-const HASH: &str = "$2a$05$vAt11xpZr/MR9S/jnhRh8OUq.w6g1Ic8a5PeP5qQIabY2ozIv.Am.";
+const REGISTRY: &str = "192.0.2.2:5000";
+const STORAGE: &str = "198.51.100.1:5000";
+/// The host names in the registry's certificate.
+const NAMES: [&str; 2] = ["registry-1.docker.io", "fallback.e2e.invalid"];
 const PROXY: &str = "192.0.2.2:3128";
 
 pub fn images_are_pulled_from_private_registry() {
     let world = World::new();
-    let (directory, _registry) = start_registry(&world);
+    let directory = empty_directory("registry");
+    std::fs::write(directory.join("password"), format!("{PASSWORD}\n")).unwrap();
+    push(&directory, &["hello", "library/hello", &format!("{PUBLIC}hello")]);
+    let [api, storage] =
+        [REGISTRY, STORAGE].map(|address| world.internet.run(|| TcpListener::bind(address)).unwrap());
+    let _registry = registry::with_tokens(&directory, api, storage, &NAMES);
     let cluster = Cluster::with_config("e2e-registry", &config(&directory, "")).on(&world.machine);
     cluster.up();
     cluster.wait_for(&["get", "serviceaccount", "default", "-o", "name"], |name| !name.is_empty());
@@ -33,8 +38,9 @@ pub fn images_are_pulled_from_private_registry() {
     let of_machine = std::fs::read_to_string(authorities).unwrap();
     assert_eq!(cluster.shell(FIRST, &["cat", authorities]), of_machine, "`pki.trustMachine`");
     assert_pulled(&cluster, "known", "registry.e2e.invalid:5000/hello:1");
+    assert_pulled(&cluster, "mirrored", "mirrored.e2e.invalid/hello:1");
     for (pod, image, reason) in [
-        ("anonymous", "anonymous.e2e.invalid:5000/hello:1", "no basic auth credentials"),
+        ("anonymous", "anonymous.e2e.invalid:5000/hello:1", "pull access denied"),
         ("untrusted", "192.0.2.2:5000/hello:1", "certificate signed by unknown authority"),
     ] {
         run(&cluster, pod, image);
@@ -51,6 +57,8 @@ pub fn images_are_pulled_from_private_registry() {
     assert_eq!(connections.load(Ordering::SeqCst), 0, "the cluster itself is reached directly");
     assert_pulled(&cluster, "proxied", "registry.e2e.invalid:5000/hello:2");
     assert!(connections.load(Ordering::SeqCst) > 0);
+    assert_pulled(&cluster, "hub", "hello:1");
+    assert_pulled(&cluster, "fallback", &format!("fallback.e2e.invalid/{PUBLIC}hello:1"));
 }
 
 fn config(directory: &Path, network: &str) -> String {
@@ -73,6 +81,16 @@ registries:
   - name: anonymous.e2e.invalid:5000
     endpoint: https://192.0.2.2:5000
     ca: {directory}/tls.crt
+  - name: mirrored.e2e.invalid
+    endpoint: https://192.0.2.2:5000/v2/{PUBLIC}
+    ca: {directory}/tls.crt
+  - name: fallback.e2e.invalid
+    endpoint: https://192.0.2.2:5000/v2/{PUBLIC}empty
+    ca: {directory}/tls.crt
+  - name: docker.io
+    ca: {directory}/tls.crt
+    username: {USER}
+    passwordFile: {directory}/password
 "
     )
 }
@@ -110,82 +128,32 @@ fn assert_password_is_private(cluster: &Cluster) {
     }
 }
 
-/// Starts the registry with an image in it. Returns the directory of its certificate and password.
-fn start_registry(world: &World) -> (PathBuf, Running) {
-    let directory = empty_directory("registry");
-    let pair = rcgen::generate_simple_self_signed(["192.0.2.2".to_owned()]).unwrap();
-    for (name, text) in [
-        ("tls.crt", pair.cert.pem()),
-        ("tls.key", pair.signing_key.serialize_pem()),
-        ("htpasswd", format!("{USER}:{HASH}\n")),
-        ("password", format!("{PASSWORD}\n")),
-    ] {
-        std::fs::write(directory.join(name), text).unwrap();
-    }
-    let program = scratch().join("distribution");
-    let mut go = Command::new("go");
-    go.args(["build", "-trimpath", "-buildvcs=false", "-o"]).arg(&program).arg(".").current_dir(MODULE);
-    succeed(go.env("CGO_ENABLED", "0").env("GOFLAGS", "-mod=readonly").env("GOWORK", "off"));
-    let open = serve(world, &program, &directory, "127.0.0.1:5001", "");
-    push(world, &["1", "2"]);
-    drop(open);
-    let at = directory.display();
-    let protection = format!(
-        "  tls: {{ certificate: '{at}/tls.crt', key: '{at}/tls.key' }}\nauth:\n  htpasswd: {{ realm: e2e, path: '{at}/htpasswd' }}\n"
-    );
-    let server = serve(world, &program, &directory, "192.0.2.2:5000", &protection);
-    (directory, server)
-}
-
-fn serve(world: &World, program: &Path, directory: &Path, address: &str, more: &str) -> Running {
-    let config = directory.join("config.yaml");
-    let images = directory.join("images");
-    let text = format!(
-        "version: 0.1\nlog: {{ level: error }}\nstorage: {{ filesystem: {{ rootdirectory: '{}' }} }}\nhttp:\n  addr: {address}\n  secret: e2e\n{more}",
-        images.display()
-    );
-    std::fs::write(&config, text).unwrap();
-    let mut command = world.internet.command(program.to_str().unwrap());
-    command.arg("serve").arg(&config).env("OTEL_TRACES_EXPORTER", "none");
-    let server = Running(command.stderr(File::create(directory.join("log")).unwrap()).spawn().unwrap());
-    eventually("the registry", || {
-        world.internet.run(|| TcpStream::connect(address)).map_err(|error| error.to_string())
-    });
-    server
-}
-
-/// Uploads the image by the API of OCI registries.
-fn push(world: &World, tags: &[&str]) {
-    let octets = "application/octet-stream";
-    let blobs = image::blobs();
-    for blob in &blobs {
-        let started = request(world, "POST", "/v2/hello/blobs/uploads/", octets, &[]);
-        let location =
-            started.lines().find_map(|line| line.strip_prefix("Location: ")).expect(&started).trim();
-        let path = location.strip_prefix("http://127.0.0.1:5001").unwrap_or(location);
-        let response = request(world, "PUT", &format!("{path}&digest=sha256:{}", hex(blob)), octets, blob);
-        assert!(response.starts_with("HTTP/1.1 201"), "{response}");
-    }
+/// Fills the storage through a registry without protection: each repository gets the image with the tags 1 and 2.
+fn push(directory: &Path, repositories: &[&str]) {
+    let config = "{ version: 0.1, log: { accesslog: { disabled: true } }, \
+        storage: { filesystem: { rootdirectory: storage } }, http: { addr: '127.0.0.1:0', secret: test } }";
+    let (_registry, address) = Process::start(directory, config);
+    let send = |method: &str, url: &str, kind: &str, body: &[u8]| {
+        std::fs::write(directory.join("body"), body).unwrap();
+        let mut curl = Command::new("curl");
+        curl.args(["--fail", "--noproxy", "*", "--data-binary", "@body", "--write-out", "%header{location}"]);
+        succeed(
+            curl.args(["--request", method, "--header", &format!("Content-Type: {kind}"), url])
+                .current_dir(directory),
+        )
+    };
+    let (blobs, octets) = (image::blobs(), "application/octet-stream");
     let manifest = image::manifest(&blobs);
-    for tag in tags {
-        let kind = manifest["mediaType"].as_str().unwrap();
-        let path = format!("/v2/hello/manifests/{tag}");
-        let response = request(world, "PUT", &path, kind, manifest.to_string().as_bytes());
-        assert!(response.starts_with("HTTP/1.1 201"), "{response}");
+    for url in repositories.iter().map(|name| format!("http://{address}/v2/{name}")) {
+        for blob in &blobs {
+            let location = send("POST", &format!("{url}/blobs/uploads/"), octets, &[]);
+            send("PUT", &format!("{location}&digest=sha256:{}", hex(blob)), octets, blob);
+        }
+        for tag in ["1", "2"] {
+            let kind = manifest["mediaType"].as_str().unwrap();
+            send("PUT", &format!("{url}/manifests/{tag}"), kind, manifest.to_string().as_bytes());
+        }
     }
-}
-
-/// Sends a request to the unprotected registry, and returns the whole response.
-fn request(world: &World, method: &str, path: &str, kind: &str, body: &[u8]) -> String {
-    let mut stream = world.internet.run(|| TcpStream::connect("127.0.0.1:5001")).unwrap();
-    let head = format!(
-        "{method} {path} HTTP/1.1\r\nHost: 127.0.0.1:5001\r\nConnection: close\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n\r\n",
-        body.len()
-    );
-    stream.write_all(&[head.as_bytes(), body].concat()).unwrap();
-    let mut response = String::new();
-    stream.read_to_string(&mut response).unwrap();
-    response
 }
 
 /// Starts an HTTP proxy that runs until the tests end. Returns the number of its connections so far.
@@ -213,7 +181,10 @@ fn forward(mut client: TcpStream) -> std::io::Result<()> {
     }
     let head = String::from_utf8_lossy(&head).into_owned();
     let target = head.strip_prefix("CONNECT ").and_then(|rest| rest.split(' ').next()).unwrap_or_default();
-    let mut server = TcpStream::connect(target)?;
+    let is_known = NAMES.iter().any(|name| target == format!("{name}:443"));
+    let address: SocketAddr =
+        if is_known { REGISTRY } else { target }.parse().map_err(std::io::Error::other)?;
+    let mut server = TcpStream::connect(address)?;
     client.write_all(b"HTTP/1.1 200 OK\r\n\r\n")?;
     let (mut from_client, mut to_server) = (client.try_clone()?, server.try_clone()?);
     let sending = std::thread::spawn(move || {
