@@ -56,6 +56,12 @@ impl Context {
         self.choose_with(cluster, config, false)
     }
 
+    /// Chooses a cluster with the configuration that it has, in place of a new one.
+    pub fn choose_again(&self, cluster: &str) -> Result<(), CommandError> {
+        *self.chosen.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        self.choose(cluster, None)
+    }
+
     /// See [`Access::is_in_a_hurry`].
     pub fn choose_with(
         &self,

@@ -73,7 +73,7 @@ fn is_word(text: &str) -> bool {
 
 /// Splits `[USER@]HOST[:PORT]`.
 fn authority(text: &str) -> Option<(Option<&str>, &str, Option<u16>)> {
-    let (user, rest) = text.split_once('@').map_or((None, text), |(user, rest)| (Some(user), rest));
+    let (user, rest) = text.rsplit_once('@').map_or((None, text), |(user, rest)| (Some(user), rest));
     let (host, port) = match rest.strip_prefix('[') {
         Some(rest) => rest.split_once(']').filter(|(host, _)| host.parse::<IpAddr>().is_ok())?,
         None => {
@@ -81,7 +81,8 @@ fn authority(text: &str) -> Option<(Option<&str>, &str, Option<u16>)> {
         }
     };
     let port = if port.is_empty() { None } else { Some(port.strip_prefix(':')?.parse().ok()?) };
-    user.is_none_or(is_word).then_some((user, host, port))
+    // Users of Active Directory and other domains are called `anna@example.com`.
+    user.is_none_or(|user| user.split('@').all(is_word)).then_some((user, host, port))
 }
 
 #[cfg(test)]
@@ -97,6 +98,7 @@ mod tests {
         for (connect, expected) in [
             ("ssh://attic", "ssh attic"),
             ("ssh://anna@[2001:db8::1]:2222", "ssh -lanna -p2222 2001:db8::1"),
+            ("ssh://anna@example.com@attic", "ssh -lanna@example.com attic"),
             ("docker://nas.example", "docker --host=tcp://nas.example:2376 --tlsverify"),
             ("docker+ssh://anna@nas", "docker --host=ssh://anna@nas"),
             ("docker+unix:///run/d.sock", "docker --host=unix:///run/d.sock"),
@@ -115,6 +117,7 @@ mod tests {
             "ssh://",
             "ssh://-oProxyCommand=x",
             "ssh://-F@h",
+            "ssh://@h",
             "ssh://a`b`",
             "ssh://h:x",
             "ssh://h/p",

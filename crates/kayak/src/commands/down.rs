@@ -1,6 +1,7 @@
 use std::process::ExitCode;
 
-use camino::Utf8Path;
+use camino::{Utf8Path, Utf8PathBuf};
+use kayak_core::assets::CLUSTER_FILE;
 use kayak_core::chain::chain;
 use kayak_core::paths::ACTING_FILE;
 use kayak_core::plan::{ContainerState, Fact};
@@ -10,6 +11,7 @@ use kayak_engine::preflight::is_root;
 use kayak_engine::{asset_dir, remote};
 use serde_json::json;
 
+use crate::args::ConfigArgs;
 use crate::boot::remove_units;
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
@@ -36,10 +38,17 @@ pub struct DownArgs {
     /// With `machines`: remove only what is on this machine, such as your copy of the keys, or nodes that were replaced
     #[arg(long, conflicts_with = "skip_unreachable")]
     this_machine: bool,
+
+    /// Find the cluster's `machines` in this configuration, if this machine does not know the cluster; fail if it is not found
+    ///
+    /// `-` reads standard input.
+    #[arg(short, long, value_name = "FILE", conflicts_with = "this_machine")]
+    config: Option<Utf8PathBuf>,
 }
 
 pub fn run(cx: &Context, args: &DownArgs) -> Result<ExitCode, CommandError> {
-    let name = cx.cluster_name_or("kayak")?;
+    let name =
+        args.config.as_deref().map_or_else(|| cx.cluster_name_or("kayak"), |config| find(cx, config))?;
     if !args.this_machine {
         cx.require_access()?;
     } else if !is_root() {
@@ -99,6 +108,29 @@ pub fn run(cx: &Context, args: &DownArgs) -> Result<ExitCode, CommandError> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the name of the configured cluster, after fetching its assets from its machines if necessary. Success must mean that
+/// the cluster is gone, so a cluster that may run on another machine is an error.
+fn find(cx: &Context, config: &Utf8Path) -> Result<String, CommandError> {
+    let is_known = |name: &str| cx.dirs.assets(name).join(CLUSTER_FILE).exists();
+    if let Some(name) = cx.cluster.clone().filter(|name| is_known(name)) {
+        return Ok(name);
+    }
+    let args = ConfigArgs { config: Some(config.into()), ..ConfigArgs::default() };
+    let name = block_on(args.load(cx))?.config.name;
+    if !is_known(&name) {
+        cx.require_all_machines()?;
+        let place = if cx.machines().is_some() { "the configured machines" } else { "this machine" };
+        return Err(CommandError::usage(format!("cluster `{name}` is not on {place}"))
+            .hint("run the command where the cluster was brought up; nothing was removed")
+            .hint(
+                "without `--config`, `kayak down` removes what an interrupted `up` has left on this machine",
+            ));
+    }
+    // The cluster may have machines that the file no longer lists.
+    cx.choose_again(&name)?;
+    Ok(name)
 }
 
 /// Removes a user's copy of a cluster's keys and configuration. The cluster stays.

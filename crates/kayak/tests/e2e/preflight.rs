@@ -1,7 +1,9 @@
 //! `kayak preflight` and `kayak up` report what prevents a cluster on this machine before they change anything.
 
 use std::fs;
-use std::path::PathBuf;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
@@ -91,7 +93,7 @@ pub fn root_in_a_user_namespace_is_refused() {
 type Refusal = (&'static str, &'static [&'static str], &'static [&'static str]);
 
 const UP: &[&str] = &["up", "--config", "bad.yaml"];
-const REFUSALS: [Refusal; 16] = [
+const REFUSALS: [Refusal; 19] = [
     ("netwrok: {}", UP, &["bad.yaml:1:1", "netwrok", "did you mean `network`?", "nothing was changed"]),
     ("name: Home", UP, &["Home", "lower-case"]),
     ("network: { pods: 10.96.0.0/16 }", UP, &["overlap"]),
@@ -107,6 +109,13 @@ const REFUSALS: [Refusal; 16] = [
     ("", &["render", "-o", "occupied"], &["nothing was written"]),
     ("", &["drill", "earthquake"], &["earthquake", "cold-start"]),
     ("", &["--cluster", "nobody", "drill", "etcd", "--yes"], &["no cluster `nobody`"]),
+    ("name: nobody", &["down", "--yes", "--config", "bad.yaml"], &["`nobody` is not on this machine"]),
+    ("", &["backup", "list", "s3://b", "--s3-credentials-file", "/dev/zero"], &["longer than 4 MiB"]),
+    (
+        "[a]\n[b]",
+        &["backup", "list", "s3://b", "--s3-credentials-file", "bad.yaml"],
+        &["`a`, `b`", "--s3-profile"],
+    ),
     ("", &["--cluster", "e2e", "down"], &["nothing was changed", "--yes"]),
 ];
 
@@ -119,5 +128,36 @@ pub fn invalid_arguments_and_files_change_nothing() {
         fs::write(directory.join("bad.yaml"), config).unwrap();
         expect(2, kayak(arguments).current_dir(&directory), words);
     }
+    assert_denied_bucket_is_refused(&directory);
     inventory::assert_unchanged();
+}
+
+/// The tests of `kayak-backup` try the mistakes themselves on a real store.
+fn assert_denied_bucket_is_refused(directory: &Path) {
+    let store = TcpListener::bind("127.0.0.1:0").unwrap();
+    let keys = "[nas]\naws_access_key_id = a\naws_secret_access_key = b\nallow_http = true";
+    fs::write(
+        directory.join("s3"),
+        format!("[default]\n{keys}\nendpoint_url = http://{}", store.local_addr().unwrap()),
+    )
+    .unwrap();
+    std::thread::spawn(move || {
+        for mut client in store.incoming().flatten() {
+            BufReader::new(&client)
+                .lines()
+                .map_while(Result::ok)
+                .take_while(|line| !line.is_empty())
+                .for_each(drop);
+            client.write_all(b"HTTP/1.1 403 Forbidden\r\nConnection: close\r\n\r\nAccessDenied").unwrap();
+        }
+    });
+    let (recipient, _) = kayak_backup::generate_key();
+    let backup =
+        format!("{{ s3: 's3://b/p', s3CredentialsFile: s3, s3Profile: nas, recipients: [{recipient}] }}");
+    fs::write(directory.join("bad.yaml"), format!("name: e2e-bad\nbackup: {backup}")).unwrap();
+    expect(
+        2,
+        kayak(UP).current_dir(directory),
+        &["error backup-bucket: ", "AccessDenied", "nothing was changed"],
+    );
 }

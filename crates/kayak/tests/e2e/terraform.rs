@@ -35,6 +35,8 @@ pub fn try_example(example: &str, cluster: &Cluster, home: &Path, variable: &str
     cluster.kubectl(&["get", "configmap", "kept"]);
     cluster.expect(0, &["config", "show"], &["restricted"]);
     tofu(&change, "No changes");
+    // A new runner has Terraform's state, but not kayak's.
+    std::fs::remove_dir_all(cluster.directory()).unwrap();
     tofu(&["destroy", "-auto-approve"], "2 destroyed");
     cluster.expect(2, &["status", "--output=json"], &[r#""cluster":null"#]);
 }
@@ -68,6 +70,10 @@ pub fn module_creates_changes_and_removes_a_cluster() {
         &["disk=ssd"],
     );
     tofu("apply -auto-approve", "No changes");
-    tofu("destroy -auto-approve", "2 destroyed");
+    let mut on_other_runner = Command::new(opentofu());
+    on_other_runner.current_dir(&directory).env("KAYAK_STATE_DIR", empty_directory("runner"));
+    expect(1, on_other_runner.args(["destroy", "-auto-approve"]), &["is not on this machine"]);
+    cluster.kubectl(&["get", "configmap/kept"]);
+    tofu("destroy -auto-approve", "1 destroyed");
     assert!(!cluster.directory().exists());
 }

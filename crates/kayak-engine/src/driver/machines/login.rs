@@ -14,12 +14,15 @@ use tokio::time::timeout;
 
 use super::engine::Container;
 use super::protocol::printable;
+use super::ssh;
 use crate::driver::Cause;
 use crate::programs::OWN_DIGEST;
 
 const OWN_PROGRAM: &str = "/proc/self/exe";
-/// How long a shell may take to answer if no person is asked. `ssh` gives up on a silent address sooner.
+/// How long a shell may take to answer if no person is asked, besides the user's own `ConnectTimeout`.
 const TIMEOUT: Duration = Duration::from_secs(15);
+/// How much longer a login may wait for a person at the terminal, who touches a security key or opens a link of Tailscale.
+const APPROVAL_TIMEOUT: Duration = Duration::from_mins(2);
 /// The timeout of sending and checking the program.
 const SLOW_TIMEOUT: Duration = Duration::from_mins(5);
 /// The password twice, the program, and "ready".
@@ -64,7 +67,7 @@ impl Login {
         }
         let mut ssh = Command::new("ssh");
         // The machine gets neither the user's agent nor ports.
-        ssh.args(["-a", "-x", "-oClearAllForwardings=yes", "-oConnectTimeout=5"]).args(options);
+        ssh.args(["-a", "-x", "-oClearAllForwardings=yes"]).args(options);
         ssh.args(&self.connect.arguments).arg("sh");
         ssh
     }
@@ -105,7 +108,10 @@ impl Login {
         options: &[&str],
         terminal: Option<tokio::sync::MutexGuard<'_, ()>>,
     ) -> Result<(Child, Pipes), Cause> {
-        let mut command = self.shell(options);
+        let is_ssh = self.container().is_none() && !self.is_here;
+        let configured = if is_ssh { ssh::connect_timeout(&self.connect.arguments).await } else { None };
+        let default = configured.is_none().then_some(ssh::DEFAULT_CONNECT_TIMEOUT);
+        let mut command = self.shell(&[options, default.as_slice()].concat());
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         let mut child =
             command.spawn().map_err(|error| format!("failed to run `{}`: {error}", self.connect.program))?;
@@ -118,7 +124,10 @@ impl Login {
         let collected = tokio::spawn(collect(stderr, self.machine.clone(), Arc::clone(&errors)));
         let greeted = async {
             stdin.write_all(self.script()?.as_bytes()).await?;
-            within(if terminal.is_some() { Duration::MAX } else { TIMEOUT }, request(&mut stdout)).await?;
+            let limit =
+                if terminal.is_some() { Duration::MAX } else { TIMEOUT + configured.unwrap_or_default() };
+            let approval = (is_ssh && io::stderr().is_terminal()).then_some(APPROVAL_TIMEOUT);
+            self.await_login(request(&mut stdout), limit, approval, &errors).await?;
             drop(terminal);
             self.answer(&mut stdout, &mut stdin).await
         };
@@ -134,6 +143,40 @@ impl Login {
             }
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Waits for `limit`, and for the time of an `approval` after saying so. What the login waits for is in its `errors`.
+    async fn await_login<T>(
+        &self,
+        answer: impl Future<Output = io::Result<T>>,
+        limit: Duration,
+        approval: Option<Duration>,
+        errors: &Errors,
+    ) -> io::Result<T> {
+        let printed = || {
+            errors
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .iter()
+                .flat_map(|line| ["\n", line])
+                .collect::<String>()
+        };
+        let mut answer = std::pin::pin!(answer);
+        if let Ok(answer) = timeout(limit, &mut answer).await {
+            return answer;
+        }
+        if let Some(approval) = approval {
+            tracing::warn!(
+                "the login to machine `{}` waits; approve it if it needs a security key or a link{}",
+                self.machine,
+                printed()
+            );
+            if let Ok(answer) = timeout(approval, answer).await {
+                return answer;
+            }
+        }
+        let seconds = (limit + approval.unwrap_or_default()).as_secs();
+        Err(io::Error::other(format!("no answer within {seconds} s{}", printed())))
     }
 
     fn script(&self) -> io::Result<String> {
@@ -214,5 +257,25 @@ async fn collect(stderr: ChildStderr, machine: String, errors: Errors) {
         if errors.len() > ERROR_LINES {
             errors.remove(0);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn login_waits_for_approval_at_a_terminal_and_shows_its_link_otherwise() {
+        let (cluster, machine, connect) = ("home".into(), "attic".into(), "ssh://attic".parse().unwrap());
+        let login =
+            Login { cluster, machine, connect, is_here: false, ask_password: |_| Err("unused".into()) };
+        let errors = Arc::new(Mutex::new(vec!["visit https://login.example".to_owned()]));
+        let approved = async || {
+            tokio::time::sleep(Duration::from_mins(1)).await;
+            Ok(())
+        };
+        login.await_login(approved(), TIMEOUT, Some(APPROVAL_TIMEOUT), &errors).await.unwrap();
+        let error = login.await_login(approved(), TIMEOUT, None, &errors).await.unwrap_err();
+        assert!(error.to_string().ends_with(" s\nvisit https://login.example"), "{error}");
     }
 }

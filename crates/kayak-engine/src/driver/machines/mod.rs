@@ -17,6 +17,7 @@ mod protocol;
 mod publish;
 mod record;
 mod server;
+mod ssh;
 mod upload;
 
 use std::collections::BTreeSet;
