@@ -44,7 +44,7 @@ check: deps-check ## Formatting, lints, licences
 	cargo deny --log-level error check bans licenses sources
 
 # Always the whole workspace: with fewer crates, dependencies have fewer features and are compiled again.
-unit: deps target/docker-registry ## Tests without clusters: all but e2e
+unit: deps target/docker-registry target/nss-modules ## Tests without clusters: all but e2e
 	$(CARGO_TEST) --lib --bins --test '[!e]*'
 
 # The flags of the bundle's build (crates/kayak-bundle/src/build/unit.rs), so that both share Go's build cache.
@@ -110,6 +110,10 @@ target/docker-registry: | deps
 
 target/ufw: | deps
 	mkdir -p target && scripts/unpack-program ufw / $@
+
+# Installing them would change the machine's nsswitch.conf.
+target/nss-modules: | deps
+	scripts/unpack-packages bookworm libnss-mdns,libnss-myhostname,libnss-resolve $@
 
 deps: ## Install missing Debian packages
 	scripts/install-deps

@@ -2,7 +2,7 @@
 //! the component.
 
 use std::convert::Infallible;
-use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -123,7 +123,7 @@ fn parse(url: &str) -> Option<(&str, SocketAddr, &str)> {
     let rest = url.strip_prefix("https://")?;
     let (authority, path) = rest.split_at(rest.find('/')?);
     let (host, _) = authority.rsplit_once(':')?;
-    let address = authority.to_socket_addrs().ok()?.next()?;
+    let address = *kayak_resolver::resolve_with_port_blocking(authority).ok()?.first()?;
     Some((host.trim_matches(['[', ']']), address, path))
 }
 

@@ -1,6 +1,7 @@
 //! Backup files: their format, their encryption, and the places that store them.
 
 mod archive;
+mod connector;
 mod encryption;
 #[cfg(any(test, fuzzing))]
 mod fuzz;

@@ -22,6 +22,7 @@ use object_store::{
 use tokio::sync::OnceCell;
 
 use crate::BackupError;
+use crate::connector::Connector;
 
 /// S3 demands at least 5 MiB for each part, and at most 10,000 parts.
 const PART_SIZE: u64 = 8 << 20;
@@ -70,7 +71,7 @@ impl Bucket {
             return Err(BackupError::Location(format!("{S3_SCHEME}{location}")));
         }
         let settings = credentials.map_or_else(|| Ok(credentials::from_environment()), credentials::parse)?;
-        let builder = adapt(settings::builder(bucket, settings)?);
+        let builder = adapt(settings::builder(bucket, settings)?.with_http_connector(Connector));
         Ok(Self { builder, prefix: prefix.into(), is_patient: true, connection: OnceCell::new() })
     }
 

@@ -91,7 +91,17 @@ impl Client {
     pub fn without_tls(url: &str) -> Result<Self, ClientError> {
         let endpoint =
             Endpoint::from_shared(url.to_owned()).map_err(|error| ClientError::Call(chain(&error)))?;
-        Ok(Self { address: url.into(), channel: endpoint.connect_timeout(TIMEOUT).connect_lazy() })
+        let connector = tower::service_fn(|uri: Uri| async move {
+            let server = format!("{}:{}", uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(80));
+            let stream = kayak_resolver::connect(&server).await?;
+            stream.set_nodelay(true).map(|()| TokioIo::new(stream))
+        });
+        let endpoint = endpoint.connect_timeout(TIMEOUT);
+        // Only tonic's own connector knows the path of a socket.
+        let is_socket = url.starts_with("unix:");
+        let channel =
+            if is_socket { endpoint.connect_lazy() } else { endpoint.connect_with_connector_lazy(connector) };
+        Ok(Self { address: url.into(), channel })
     }
 
     pub fn with_tls(address: SocketAddr, server_name: &str, ca: PathBuf, identity: Option<Identity>) -> Self {

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use camino::Utf8Path;
 use futures::{StreamExt as _, stream};
+use kayak_resolver::Proxy;
 use oci_client::RegistryOperation;
 use oci_client::client::{BlobResponse, Certificate, CertificateEncoding, ClientConfig};
 use oci_client::errors::OciDistributionError;
@@ -63,7 +64,9 @@ impl Client {
             Some(Login { user, password }) => RegistryAuth::Basic(user, password),
             None => RegistryAuth::Anonymous,
         };
+        let proxy = Proxy::if_needed_for(registry).map_err(RegistryError::Runtime)?;
         let config = ClientConfig {
+            https_proxy: proxy.as_ref().map(Proxy::url).transpose().map_err(RegistryError::Runtime)?,
             tls_certs_only: access.ca.as_deref().map(authorities).transpose()?.unwrap_or_default(),
             // Registries disagree on the size of chunks, but all accept a blob in one request.
             use_monolithic_push: true,
@@ -81,6 +84,9 @@ impl Client {
             .enable_all()
             .build()
             .map_err(RegistryError::Runtime)?;
+        if let Some(proxy) = proxy {
+            runtime.spawn(proxy.serve());
+        }
         let log_in = || runtime.block_on(inner.auth(&reference, &auth, operation));
         retry(false, || log_in().map_err(failed(format!("connect to `{registry}`"))))?;
         Ok(Self { runtime, inner, auth, reference })

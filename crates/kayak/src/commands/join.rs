@@ -1,6 +1,7 @@
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
+use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use camino::Utf8PathBuf;
 use kayak_core::assets::{Assets, CLUSTER_FILE, Content};
@@ -251,7 +252,10 @@ fn address(text: &str) -> Result<SocketAddr, CommandError> {
         return Ok(address);
     }
     let with_port = if text.contains(':') { text.to_owned() } else { format!("{text}:{API_PORT}") };
-    let found = with_port.to_socket_addrs().ok().and_then(|mut found| found.next());
+    let all = kayak_resolver::resolve_with_port_blocking(&with_port).unwrap_or_default();
+    // A name may have addresses at which the API does not listen, such as those of the other family.
+    let accepts = |address: &&SocketAddr| TcpStream::connect_timeout(address, Duration::from_secs(2)).is_ok();
+    let found = all.iter().find(accepts).or(all.first()).copied();
     found.ok_or_else(|| {
         CommandError::usage(format!("`{text}` is neither an address nor a host name that can be resolved"))
             .hint("use an address such as `192.0.2.10` or `192.0.2.10:6443`; nothing was changed")

@@ -1,7 +1,7 @@
 //! A client of the API that opens a new connection for every request.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::{TcpStream, ToSocketAddrs as _};
+use std::net::TcpStream;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -48,7 +48,7 @@ impl Client {
         body: &str,
         timeout: Duration,
     ) -> Result<Response, String> {
-        let resolved = address.to_socket_addrs().map_err(|e| e.to_string())?.next().ok_or("no address")?;
+        let resolved = kayak_resolver::resolve_with_port_blocking(address).map_err(|e| e.to_string())?[0];
         let socket = TcpStream::connect_timeout(&resolved, timeout).map_err(|e| format!("connect: {e}"))?;
         socket.set_read_timeout(Some(timeout)).map_err(|e| e.to_string())?;
         let name = ServerName::try_from("kubernetes").map_err(|e| e.to_string())?;

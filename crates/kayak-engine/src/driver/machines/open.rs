@@ -257,10 +257,10 @@ fn connection(access: Access<'_>, machine: &Placement) -> Result<Arc<Connection>
 /// the laptop is in.
 async fn look_up(connect: &str) -> Option<IpAddr> {
     let host = connect.parse::<Connect>().ok()?.host?;
-    let found = tokio::net::lookup_host((host.as_str(), 0)).await;
+    let found = kayak_resolver::resolve(&host).await;
     let found = found.inspect_err(|error| tracing::info!("failed to resolve `{host}`: {error}")).ok()?;
     // Debian gives a machine's own name a loopback address.
-    found.map(|it| it.ip()).filter(|address| !address.is_loopback()).min()
+    found.into_iter().filter(|address| !address.is_loopback()).min()
 }
 
 /// Whether this process can work on a machine without logging in there. An address alone proves nothing: a laptop may have

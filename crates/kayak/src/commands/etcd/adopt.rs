@@ -51,7 +51,7 @@ impl AdoptArgs {
         };
         let host = server.rsplit_once(':').ok_or_else(invalid)?.0.trim_matches(['[', ']']);
         // A name may have addresses at which etcd does not listen.
-        let address = tokio::net::TcpStream::connect(server).await.and_then(|stream| stream.peer_addr());
+        let address = kayak_resolver::connect(server).await.and_then(|stream| stream.peer_addr());
         let address = address
             .map_err(|error| CommandError::failed(format!("failed to connect to `{server}`: {error}")))?;
         let identity = self.cert.clone().zip(self.key.clone()).map(|(cert, key)| Identity { cert, key });
