@@ -54,7 +54,7 @@ go-test: ## Tests of the ingress controller
 	$(GO) vet $(FLAGS) .
 	$(GO) test $(FLAGS) -ldflags='-s -w' -vet=off -timeout=2m .
 
-e2e: deps target/ufw ## Tests with real etcd, nodes and clusters, as root
+e2e: deps target/nft-bookworm target/nft-trixie target/ufw ## Tests with real etcd, nodes and clusters, as root
 	$(CARGO_TEST) --no-run
 	$(KAYAK) bundle build
 	$(CARGO_TEST) --lib -- --ignored --test-threads=3 etcd::real
@@ -78,7 +78,7 @@ soak-settings: bundle ## Only the scenarios that change settings
 soak-rounds: bundle ## Create and remove clusters, and kill kayak in between
 	$(CARGO_TARGET)/kayak-bench soak --kayak $(KAYAK) --rounds $(SOAK_ROUNDS) $(SOAK_FLAGS)
 
-soak-alone soak-one-node soak-own-cluster soak-machines soak-six-nodes soak-six-node-changes soak-applications soak-backup soak-upgrades soak-conformance: soak-%: bundle ## All scenarios of a stage, some for longer
+soak-alone soak-one-node soak-own-cluster soak-machines soak-six-nodes soak-six-node-changes soak-applications soak-backup soak-upgrades soak-conformance: soak-%: bundle target/nft-bookworm target/nft-trixie ## All scenarios of a stage, some for longer
 	$(SOAK_TESTS) --test e2e -- '[$*]'
 
 soak-own-cluster: target/docker-registry
@@ -110,6 +110,9 @@ target/docker-registry: | deps
 
 target/ufw: | deps
 	mkdir -p target && scripts/unpack-program ufw / $@
+
+target/nft-%: | deps
+	scripts/unpack-packages $* nftables $@
 
 # Installing them would change the machine's nsswitch.conf.
 target/nss-modules: | deps

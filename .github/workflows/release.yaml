@@ -19,7 +19,7 @@ jobs:
     permissions:
       contents: read
       packages: write
-    # The images take their packages from the Debian of the machine. mmdebstrap mounts file systems.
+    # mmdebstrap mounts file systems.
     container:
       image: rust:1.95-bookworm
       options: --privileged

@@ -2,6 +2,7 @@
 //! What is up to date is not built again, and what a failed build finished stays.
 
 mod command;
+mod debian;
 mod host;
 mod image;
 mod unit;

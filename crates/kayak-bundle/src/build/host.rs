@@ -5,14 +5,9 @@ use std::process::{Command, Stdio};
 
 use camino::Utf8Path;
 
+use super::debian;
 use crate::architecture;
 use crate::catalog::GoBuild;
-
-/// The release whose packages are used where the machine itself is not Debian.
-const DEFAULT_SUITE: &str = "bookworm";
-
-/// Files in which Debian lists its package sources: the current one, and the one of older releases.
-const SOURCES: [&str; 2] = ["/etc/apt/sources.list.d/debian.sources", "/etc/apt/sources.list"];
 
 /// Facts that outputs depend on.
 #[derive(Debug)]
@@ -21,22 +16,17 @@ pub(crate) struct Host {
     pub(crate) go: Option<String>,
     /// The processor, as Go and OCI call it.
     pub(crate) architecture: &'static str,
-    /// The Debian release to take packages from.
-    pub(crate) suite: String,
-    /// The machine's own list of package sources, if it is one of Debian's.
-    pub(crate) sources: Option<&'static str>,
+    /// The URL of Debian's packages.
+    pub(crate) mirror: String,
 }
 
 impl Host {
     pub(crate) fn probe() -> Self {
-        let os_release = std::fs::read_to_string("/etc/os-release").unwrap_or_default();
-        let suite = debian_suite(&os_release);
-        let sources = SOURCES.into_iter().find(|path| Utf8Path::new(path).is_file());
         Self {
             go: output("go", &["version"]),
             architecture: architecture::own(),
-            sources: suite.as_ref().and(sources),
-            suite: suite.unwrap_or_else(|| DEFAULT_SUITE.to_owned()),
+            mirror: std::env::var("KAYAK_DEBIAN_MIRROR")
+                .unwrap_or_else(|_| debian::DEFAULT_MIRROR.to_owned()),
         }
     }
 }
@@ -57,7 +47,12 @@ impl fmt::Display for Missing {
 
 /// Returns what is missing to build userlands.
 pub(crate) fn missing_for_userland() -> Vec<Missing> {
-    missing_program("mmdebstrap", "mmdebstrap").into_iter().collect()
+    let keyring = (!Utf8Path::new(debian::KEYRING).is_file())
+        .then(|| Missing { name: debian::KEYRING.to_owned(), package: "debian-archive-keyring".to_owned() });
+    [missing_program("mmdebstrap", "mmdebstrap"), missing_program("gcc", "gcc"), keyring]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 /// Returns what is missing to build a Go component.
@@ -105,26 +100,9 @@ fn output(program: &str, arguments: &[&str]) -> Option<String> {
     Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-/// Returns the name of the release, if `/etc/os-release` is Debian's.
-fn debian_suite(os_release: &str) -> Option<String> {
-    let value = |name: &str| {
-        os_release
-            .lines()
-            .find_map(|line| Some(line.strip_prefix(name)?.strip_prefix('=')?.trim_matches('"')))
-    };
-    (value("ID") == Some("debian")).then(|| value("VERSION_CODENAME").map(str::to_owned))?
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_debian_gives_its_own_release() {
-        let debian = "ID=debian\nVERSION_ID=\"13\"\nVERSION_CODENAME=trixie\n";
-        assert_eq!(debian_suite(debian).as_deref(), Some("trixie"));
-        assert_eq!(debian_suite("ID=ubuntu\nVERSION_CODENAME=noble\n"), None);
-    }
 
     #[test]
     fn a_missing_program_is_told_with_its_package() {

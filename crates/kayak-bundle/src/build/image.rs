@@ -18,6 +18,8 @@ use crate::{catalog, userland};
 /// Where programs are looked for in every image.
 const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
+const PRELOAD: &str = "/usr/local/lib/libnft-sets.so";
+
 /// How images come about: they are outdated when the code that makes them changes.
 const RECIPE: [&str; 4] = [
     include_str!("image.rs"),
@@ -149,7 +151,7 @@ impl<'a> Assembly<'a> {
     fn tree(&self) -> Result<Tree, ImageError> {
         let mut tree = match self.userland {
             None => userland::scratch(),
-            Some(unit) => userland::from_archive(&unit.archive())
+            Some(unit) => userland_of(unit)
                 .map_err(|source| ImageError::Userland { image: self.reference.clone(), source })?,
         };
         for (path, unit, program) in &self.programs {
@@ -171,6 +173,13 @@ impl<'a> Assembly<'a> {
         serde_json::to_vec(value)
             .map_err(|source| ImageError::Describe { image: self.reference.clone(), source })
     }
+}
+
+fn userland_of(unit: &Unit<'_>) -> io::Result<Tree> {
+    let mut tree = userland::from_archive(&unit.archive())?;
+    tree.insert(PRELOAD, Entry::file(0o644, Content::whole(&unit.preload())?));
+    tree.insert("/etc/ld.so.preload", Entry::file(0o644, Content::Bytes(format!("{PRELOAD}\n").into())));
+    Ok(tree)
 }
 
 #[cfg(test)]

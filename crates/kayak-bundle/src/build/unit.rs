@@ -4,13 +4,15 @@
 use camino::{Utf8Path, Utf8PathBuf};
 
 use super::command::{CommandError, Invocation};
+use super::debian;
 use super::host::{self, Host, Missing};
 use crate::catalog::{Catalog, Component};
 use crate::digest::Digest;
 use crate::files::{self, FileError};
 
-/// The file that the output of a userland is.
+/// The outputs of a userland.
 const ARCHIVE: &str = "root.tar";
+const PRELOAD: &str = "preload.so";
 
 /// Where a component's files are written to, and where output is until it is finished.
 const SOURCE: &str = "source";
@@ -30,19 +32,35 @@ pub(crate) struct Unit<'a> {
 #[derive(Clone, Debug)]
 enum Kind<'a> {
     Go(&'a Component),
-    Userland { packages: &'a [String], suite: &'a str, sources: Option<&'static str> },
+    Userland { packages: &'a [String], mirror: &'a str },
 }
 
 impl Kind<'_> {
     /// Returns what builds it, in and below `directory`.
-    fn command(&self, directory: &Utf8Path) -> Invocation {
-        let output = directory.join(UNFINISHED);
+    fn commands(&self, directory: &Utf8Path) -> Vec<Invocation> {
+        let (source, output) = (directory.join(SOURCE), directory.join(UNFINISHED));
         match *self {
-            Kind::Go(component) => go_build(component, directory.join(SOURCE), &output),
-            Kind::Userland { packages, suite, sources } => {
-                mmdebstrap(packages, suite, sources, directory.to_owned(), &output)
-            }
+            Kind::Go(component) => vec![go_build(component, source, &output)],
+            Kind::Userland { packages, mirror } => vec![
+                debian::compile_preload(&source, &output.join(PRELOAD)),
+                debian::unpack(packages, mirror, directory, &output.join(ARCHIVE)),
+            ],
         }
+    }
+
+    fn sources(&self) -> Vec<(Utf8PathBuf, &'static [u8])> {
+        match *self {
+            Kind::Go(component) => component.sources(),
+            Kind::Userland { .. } => vec![(debian::PRELOAD.0.into(), debian::PRELOAD.1.as_bytes())],
+        }
+    }
+
+    /// `toolchain` is what the output depends on besides commands and sources.
+    fn key(&self, toolchain: &str) -> Digest {
+        let commands: Vec<_> = self.commands("/".into()).iter().map(ToString::to_string).collect();
+        let sources = self.sources();
+        let inputs = sources.iter().flat_map(|(path, content)| [path.as_str().as_bytes(), *content]);
+        Digest::of_all(commands.iter().map(String::as_bytes).chain([toolchain.as_bytes()]).chain(inputs))
     }
 }
 
@@ -55,7 +73,8 @@ pub enum UnitError {
     File(#[from] FileError),
 }
 
-/// Returns everything a catalog needs to have built, the heaviest first.
+/// Returns everything a catalog needs to have built. Userlands come first, since a mirror or a keyring fails within seconds; then the
+/// heaviest components.
 pub(crate) fn units<'a>(catalog: &'a Catalog, host: &'a Host, build: &Utf8Path) -> Vec<Unit<'a>> {
     let mut units: Vec<_> = catalog
         .components()
@@ -70,18 +89,13 @@ pub(crate) fn units<'a>(catalog: &'a Catalog, host: &'a Host, build: &Utf8Path) 
 impl<'a> Unit<'a> {
     fn component(component: &'a Component, host: &Host, build: &Utf8Path) -> Self {
         let kind = Kind::Go(component);
-        let command = kind.command("/".into()).to_string();
-        let go = host.go.as_deref().unwrap_or_default();
-        let sources = component.sources();
-        let inputs = sources.iter().flat_map(|(path, content)| [path.as_str().as_bytes(), *content]);
-        let key = Digest::of_all([command.as_bytes(), go.as_bytes()].into_iter().chain(inputs));
+        let key = kind.key(host.go.as_deref().unwrap_or_default());
         Self { name: component.name.clone(), key, directory: build.join(&component.name), kind }
     }
 
     fn userland(name: &str, packages: &'a [String], host: &'a Host, build: &Utf8Path) -> Self {
-        let kind = Kind::Userland { packages, suite: &host.suite, sources: host.sources };
-        let command = kind.command("/".into()).to_string();
-        let key = Digest::of_all([command.as_str(), host.architecture]);
+        let kind = Kind::Userland { packages, mirror: &host.mirror };
+        let key = kind.key(host.architecture);
         Self { name: userland(name), key, directory: build.join(userland(name)), kind }
     }
 
@@ -93,7 +107,7 @@ impl<'a> Unit<'a> {
                 let go_mod = sources.iter().find(|(path, _)| path == "go.mod");
                 go_mod.map_or(0, |(_, content)| content.len())
             }
-            Kind::Userland { .. } => 0,
+            Kind::Userland { .. } => usize::MAX,
         }
     }
 
@@ -115,6 +129,11 @@ impl<'a> Unit<'a> {
         self.output().join(ARCHIVE)
     }
 
+    /// Returns the library that the programs of a userland preload.
+    pub(crate) fn preload(&self) -> Utf8PathBuf {
+        self.output().join(PRELOAD)
+    }
+
     /// Returns one of the programs of a component.
     pub(crate) fn program(&self, name: &str) -> Utf8PathBuf {
         self.output().join(name)
@@ -128,10 +147,14 @@ impl<'a> Unit<'a> {
     pub(crate) fn build(&self) -> Result<(), UnitError> {
         let unfinished = self.directory.join(UNFINISHED);
         files::create_empty_directory(&unfinished)?;
-        if let Kind::Go(component) = self.kind {
-            write_sources(component, &self.directory.join(SOURCE))?;
+        write_sources(self.kind.sources(), &self.directory.join(SOURCE))?;
+        // Go's temporary files take gigabytes, and /tmp may be in memory.
+        let temporary = self.directory.join("tmp");
+        files::create_empty_directory(&temporary)?;
+        for mut command in self.kind.commands(&self.directory) {
+            command.environment.push(("GOTMPDIR", temporary.to_string()));
+            command.run(&self.directory.join("log"))?;
         }
-        self.kind.command(&self.directory).run(&self.directory.join("log"))?;
         files::commit_directory(&unfinished, &self.output())?;
         for name in files::list(&self.directory)? {
             if name.len() == self.key.hex().len() && name != self.key.hex() {
@@ -147,9 +170,9 @@ pub(crate) fn userland(name: &str) -> String {
     format!("userland-{name}")
 }
 
-fn write_sources(component: &Component, directory: &Utf8Path) -> Result<(), FileError> {
+fn write_sources(sources: Vec<(Utf8PathBuf, &[u8])>, directory: &Utf8Path) -> Result<(), FileError> {
     files::create_empty_directory(directory)?;
-    for (path, content) in component.sources() {
+    for (path, content) in sources {
         let path = directory.join(path);
         files::create_directory(files::parent(&path))?;
         files::replace(&path, content)?;
@@ -195,35 +218,12 @@ fn go_build(component: &Component, source: Utf8PathBuf, output: &Utf8Path) -> In
     Invocation { directory: source, environment, arguments }
 }
 
-/// The variant `extract` leaves no database of dpkg. This hook lists the packages where images without dpkg have them, so that
-/// SBOM tools and vulnerability scanners find their versions.
-const LIST_PACKAGES: &str = r#"set -e; cd "$1"; mkdir -p var/lib/dpkg/status.d; for deb in var/cache/apt/archives/*.deb; do dpkg-deb --field "$deb" Package Version Architecture Source >"var/lib/dpkg/status.d/$(dpkg-deb --field "$deb" Package)"; done"#;
-
-fn mmdebstrap(
-    packages: &[String],
-    suite: &str,
-    sources: Option<&str>,
-    directory: Utf8PathBuf,
-    output: &Utf8Path,
-) -> Invocation {
-    let mut arguments = vec![
-        "mmdebstrap".to_owned(),
-        "--variant=extract".to_owned(),
-        format!("--include={}", packages.join(",")),
-        format!("--extract-hook={LIST_PACKAGES}"),
-        suite.to_owned(),
-        output.join(ARCHIVE).into_string(),
-    ];
-    arguments.extend(sources.map(str::to_owned));
-    Invocation { directory, environment: Vec::new(), arguments }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn host(go: &str) -> Host {
-        Host { go: Some(go.to_owned()), architecture: "amd64", suite: "bookworm".to_owned(), sources: None }
+        Host { go: Some(go.to_owned()), architecture: "amd64", mirror: debian::DEFAULT_MIRROR.to_owned() }
     }
 
     fn key(component: &Component, go: &str) -> Digest {
@@ -245,11 +245,12 @@ mod tests {
     }
 
     #[test]
-    fn the_most_modules_are_built_first() {
+    fn userlands_are_built_first_and_then_the_most_modules() {
         let (catalog, host) = (Catalog::embedded().unwrap(), host("go1"));
         let units = units(&catalog, &host, "/build".into());
-        assert!(units[0].name.starts_with("kubernetes-"), "{}", units[0].name);
-        assert!(units.last().unwrap().name.starts_with("userland-"));
+        let (userlands, components) = units.split_at(catalog.userlands().len());
+        assert!(userlands.iter().all(|unit| unit.name.starts_with("userland-")));
+        assert!(components[0].name.starts_with("kubernetes-"), "{}", components[0].name);
     }
 
     #[test]

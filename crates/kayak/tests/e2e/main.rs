@@ -36,6 +36,7 @@ mod machine;
 mod machines;
 mod measure;
 mod netns;
+mod nft_versions;
 mod node;
 mod pivot;
 mod pod_network;
@@ -79,6 +80,7 @@ const ALONE: Scenarios<fn()> = scenarios![
     preflight::invalid_arguments_and_files_change_nothing,
     preflight::all_errors_are_reported_before_anything_changes,
     preflight::root_in_a_user_namespace_is_refused,
+    nft_versions::images_read_the_sets_of_a_newer_nft_and_write_sets_for_an_older_one,
     inventory::down_reports_leftovers_with_their_remedy,
 ];
 
@@ -107,6 +109,7 @@ const ONE_NODE: Scenarios<stage::OnCluster> = scenarios![
     cis_benchmark::audit_log_records_watches_of_secrets,
     node::every_listener_has_an_owner_and_a_narrow_address,
     node::bundled_images_are_pinned,
+    nft_versions::older_and_newer_nft_read_the_tables_of_a_node,
     status::status_of_healthy_cluster_is_complete,
     status::hung_api_is_reported_and_node_commands_work_without_it,
     status::status_names_blocking_webhook_and_its_fix,
