@@ -19,7 +19,7 @@ use crate::http_client;
 use crate::tls::{Identity, TlsClient, TlsError};
 
 /// The environment variable with the UID of this pod.
-const POD_UID: &str = "POD_UID";
+pub(crate) const POD_UID: &str = "POD_UID";
 const RETRY: Duration = Duration::from_millis(100);
 const REPORT_EVERY: Duration = Duration::from_secs(5);
 /// Longer than a load balancer holds the request.

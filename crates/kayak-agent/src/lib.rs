@@ -49,6 +49,7 @@ mod services;
 mod settings;
 mod shared_secrets;
 pub mod sockets;
+mod starvation;
 pub mod status;
 mod supervise;
 mod tail;

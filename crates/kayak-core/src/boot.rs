@@ -33,7 +33,7 @@ impl Boot {
 /// More than the driver's timeout for stopping a node.
 const STOP_SECONDS: u32 = 60;
 
-/// More than the longest timeout of `kayak resume`.
+/// After this time systemd runs `kayak resume` again, which continues: the nodes keep running.
 const START_SECONDS: u32 = 900;
 
 impl Init {

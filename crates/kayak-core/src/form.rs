@@ -20,8 +20,8 @@ const TOKEN_SECONDS: u32 = 24 * 60 * 60;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Form {
-    /// A static pod until the pivot. It references no objects. It requests no resources, since a static pod preempts
-    /// others. It has no probes, which would slow down the start: the agent checks its health.
+    /// A static pod until the pivot. It references no objects. It has no limits, and no probes, which would slow down the
+    /// start: the agent checks its health.
     Temporary,
     /// A static pod for the cluster's lifetime.
     Static,
@@ -211,9 +211,10 @@ fn container(component: &Component, form: Form) -> Value {
     if !component.capabilities.is_empty() {
         container["securityContext"]["capabilities"]["add"] = json!(component.capabilities);
     }
-    if form != Form::Temporary {
-        container["resources"] = resources(component);
-    }
+    container["resources"] = match form {
+        Form::Temporary => temporary_resources(component),
+        Form::Static | Form::Template => resources(component),
+    };
     if !component.ports.is_empty() {
         let port = |&(name, protocol, number): &(&str, &str, u16)| json!({ "name": name, "protocol": protocol, "containerPort": number });
         container["ports"] = component.ports.iter().map(port).collect();
@@ -233,8 +234,9 @@ fn container(component: &Component, form: Form) -> Value {
         if let Some(probe) = probe {
             let mut value = action(probe);
             let [timeout, failures] = match probe {
-                // The program reports the reason before the kubelet ends it.
-                Probe::Exec(_) => [STARTUP_WAIT + 5, 10],
+                // The program reports the reason before the kubelet ends it. The agent restarts an instance that hangs sooner, and
+                // knows one that lacks CPU time.
+                Probe::Exec(_) => [STARTUP_WAIT + 5, 60],
                 Probe::Http(..) | Probe::Https(..) => [timeout, failures],
             };
             value["periodSeconds"] = json!(period);
@@ -288,6 +290,13 @@ fn resources(component: &Component) -> Value {
         }
     }
     value
+}
+
+/// Without requests, the only API server would get almost no CPU time while other pods start. Half the defaults leave room for
+/// the self-hosted control plane on one core, and a static pod preempts others for what it requests.
+fn temporary_resources(component: &Component) -> Value {
+    let (cpu, memory) = (component.cpu / 2, component.memory / 2);
+    json!({ "requests": { "cpu": format!("{cpu}m"), "memory": format!("{memory}Mi") } })
 }
 
 fn mounts(component: &Component) -> Vec<Value> {

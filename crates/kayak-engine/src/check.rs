@@ -1,7 +1,9 @@
 //! Evaluates [`Check`]s: once to plan, and continuously at gates, by watches of the API and the agents' status streams.
 
+mod deadline;
 mod restarted;
 mod updated;
+mod wait;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,11 +20,10 @@ use kayak_core::plan::{Check, is_control_plane, node_id, temporary_mirrors};
 use kube::api::{DynamicObject, ListParams};
 use kube::runtime::{WatchStreamExt as _, watcher};
 use serde_json::Value;
-use tokio::time::{Instant, timeout_at};
 
+pub use self::wait::{GateError, wait, wait_at_most};
 use crate::api::{self, handle};
 use crate::cluster::ClusterHandle;
-use crate::event::{Event, Listener};
 use crate::rollout::{Verdict, node_ready, registered, rolled_out, skipped_nodes};
 
 /// The timeout of a single evaluation.
@@ -31,55 +32,6 @@ const LOOK: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(500);
 /// A watch can fall silent without an error when the etcd member of its API server restarts.
 const RELIST: Duration = Duration::from_secs(15);
-
-#[derive(Debug, thiserror::Error)]
-#[error("gave up after {seconds} s waiting until {check}: {reason}{}", evidence_text(.evidence))]
-pub struct GateError {
-    pub check: Check,
-    pub seconds: u64,
-    /// Why the check failed last.
-    pub reason: String,
-    /// The last log lines of unhealthy containers.
-    pub evidence: Vec<String>,
-}
-
-fn evidence_text(lines: &[String]) -> String {
-    lines.iter().fold(String::new(), |text, line| text + "\n    " + line)
-}
-
-/// Waits until a check holds, and reports meanwhile why it does not.
-pub async fn wait(
-    cluster: &ClusterHandle,
-    check: &Check,
-    timeout: Duration,
-    report: Listener<'_>,
-) -> Result<(), Box<GateError>> {
-    let start = Instant::now();
-    let mut verdicts = Box::pin(verdicts(cluster, check));
-    let mut last = String::from("no status was received yet");
-    loop {
-        match timeout_at(start + timeout, verdicts.next()).await {
-            Ok(Some(Verdict::Holds)) => {
-                report(Event::Holds { check: check.clone(), seconds: start.elapsed().as_secs_f64() });
-                return Ok(());
-            }
-            Ok(Some(Verdict::NotYet(reason))) => {
-                if reason != last {
-                    report(Event::Waiting { check: check.clone(), reason: reason.clone() });
-                    last = reason;
-                }
-            }
-            Ok(None) | Err(_) => {
-                return Err(Box::new(GateError {
-                    check: check.clone(),
-                    seconds: start.elapsed().as_secs(),
-                    reason: last,
-                    evidence: cluster.evidence(check).await,
-                }));
-            }
-        }
-    }
-}
 
 /// Evaluates a check once.
 pub async fn look(cluster: &ClusterHandle, check: &Check) -> Verdict {

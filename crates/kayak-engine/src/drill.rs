@@ -105,7 +105,7 @@ pub async fn healthy(
             report(Event::StepStarted { step: format!("waiting until {what}: {reason}") });
         }
         // The next look reports timeouts. It costs a few requests, and no event ends problems that are not among the checks.
-        let checks = join_all(checks.iter().map(|check| check::wait(cluster, check, left(), report)));
+        let checks = join_all(checks.iter().map(|check| check::wait_at_most(cluster, check, left(), report)));
         tokio::join!(checks, sleep(PAUSE));
     }
 }
@@ -141,7 +141,7 @@ pub async fn restored(
     if until("the killed process is started again", deadline, report, restarted).await.is_err() {
         return Err(late(first, "the killed process was not started again"));
     }
-    check::wait(cluster, &Check::ApiServes, left(), report).await?;
+    check::wait_at_most(cluster, &Check::ApiServes, left(), report).await?;
     if let Some((name, old)) = &injected.leader
         && let lead = another_leads(cluster, name, old)
         && until(&format!("another process holds the lease `{name}`"), deadline, report, lead).await.is_err()
@@ -155,7 +155,9 @@ pub async fn restored(
     if may_be_old && until("its pod is ready again", deadline, report, restored).await.is_err() {
         return Err(late(first, "its pod is not ready again"));
     }
-    for waited in join_all(checks.iter().map(|check| check::wait(cluster, check, left(), report))).await {
+    for waited in
+        join_all(checks.iter().map(|check| check::wait_at_most(cluster, check, left(), report))).await
+    {
         waited?;
     }
     Ok(())

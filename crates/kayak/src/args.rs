@@ -63,7 +63,7 @@ pub struct RunArgs {
     #[arg(long)]
     pub step: bool,
 
-    /// How long to wait for each condition of the next phase
+    /// How long to wait for each condition of the next phase after the cluster's last progress
     #[arg(long, alias = "patience", default_value_t = 180, value_name = "SECONDS")]
     timeout: u64,
 

@@ -13,8 +13,8 @@ use tokio::time::{Instant as Deadline, timeout_at};
 use super::health::{CheckPolicy, CheckResult, Established, Health};
 use super::pool::Pool;
 use crate::http_client::{self, Connection, HttpError, Response};
-use crate::runtime;
 use crate::tls::TlsClient;
+use crate::{runtime, starvation};
 
 /// The timeout for a new connection to a frontend when the old one leads to an instance that shuts down. Clients are
 /// sent there meanwhile.
@@ -44,7 +44,7 @@ pub(super) async fn run(
     policy: CheckPolicy,
 ) {
     let mut health = Health::new(policy);
-    let mut connection = None;
+    let (mut connection, mut last_ready) = (None, Instant::now());
     let (mut ready, mut timeout, mut established) = (false, policy.timeout, Established::Keep);
     loop {
         let started = Instant::now();
@@ -69,9 +69,12 @@ pub(super) async fn run(
             Established::Move => pool.move_connections(&id),
             Established::Close => pool.close_connections(&id),
         }
-        if verdict.may_hang && prober.hangs(address).await {
+        if verdict.reason.is_none() {
+            last_ready = Instant::now();
+        }
+        if verdict.may_hang && !prober.is_starved(&id, last_ready).await && prober.hangs(address).await {
             prober.restart(&id).await;
-            health = Health::new(policy);
+            (health, last_ready) = (Health::new(policy), Instant::now());
         }
         (ready, timeout, established) = (verdict.reason.is_none(), verdict.timeout, verdict.established);
         tokio::time::sleep(verdict.pause).await;
@@ -122,6 +125,19 @@ impl Prober {
         };
         *kept = Some(connection);
         result
+    }
+
+    async fn is_starved(&self, pod_uid: &str, last_ready: Instant) -> bool {
+        let Some(pid) = starvation::instance_process(&self.component, pod_uid) else { return false };
+        let is_starved = starvation::is_starved(pid, last_ready).await;
+        if is_starved {
+            tracing::warn!(
+                component = self.component,
+                pod_uid,
+                "the instance is not ready: it lacks CPU time"
+            );
+        }
+        is_starved
     }
 
     /// Whether an instance that may hang does.

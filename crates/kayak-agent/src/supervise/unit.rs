@@ -21,7 +21,7 @@ use super::spec::{Change, Spec, SpecWatch, desired};
 use super::watchdog::Watchdog;
 use crate::databases::Databases;
 use crate::status::StatusStore;
-use crate::{kubelet_state, tail};
+use crate::{kubelet_state, starvation, tail};
 
 /// How many lines of the log the status has after the unit ended.
 const LOG_LINES: usize = 20;
@@ -143,7 +143,7 @@ impl Runner {
         loop {
             let change = tokio::select! {
                 status = process.ended() => return status.map(End::Exited),
-                reason = self.check_health(&spec.unit) => {
+                reason = self.check_health(&spec.unit, process) => {
                     process.stop().await?;
                     return Ok(End::Hung(reason));
                 }
@@ -167,7 +167,7 @@ impl Runner {
     }
 
     /// Reports whether the unit is ready. Returns the reason when it was unhealthy for too long.
-    async fn check_health(&self, unit: &Unit) -> String {
+    async fn check_health(&self, unit: &Unit, process: &Process) -> String {
         let Some(health) = unit.health.clone() else {
             self.report(None);
             return std::future::pending().await;
@@ -177,7 +177,9 @@ impl Runner {
         loop {
             let verdict = watchdog.judge(health_check.run().await, Instant::now());
             self.report(verdict.reason.as_deref());
-            if let (true, Some(reason)) = (verdict.hangs, verdict.reason) {
+            if let (true, Some(reason)) = (verdict.hangs, verdict.reason)
+                && !starvation::is_starved(process.pid(), watchdog.unhealthy_since()).await
+            {
                 return reason;
             }
             sleep(verdict.interval).await;

@@ -32,6 +32,10 @@ impl Watchdog {
         Self { started, last_healthy: None }
     }
 
+    pub(super) fn unhealthy_since(&self) -> Instant {
+        self.last_healthy.unwrap_or(self.started)
+    }
+
     pub(super) fn judge(&mut self, health: Result<(), String>, now: Instant) -> Verdict {
         match (health, self.last_healthy) {
             (Ok(()), _) => {

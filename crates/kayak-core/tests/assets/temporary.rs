@@ -31,7 +31,9 @@ fn differs_as_allowed(temporary: &Component, component: &Component) {
     let allowed = [
         "/containers/0/livenessProbe",
         "/automountServiceAccountToken",
-        "/containers/0/resources",
+        "/containers/0/resources/limits",
+        "/containers/0/resources/requests/cpu",
+        "/containers/0/resources/requests/memory",
         "/containers/0/startupProbe",
         "/nodeSelector",
         "/terminationGracePeriodSeconds",
@@ -84,12 +86,14 @@ fn differences(path: &str, a: &Value, b: &Value, found: &mut BTreeSet<String>) {
 }
 
 #[test]
-fn temporary_control_plane_references_no_objects_and_requests_no_resources() {
+fn temporary_control_plane_references_no_objects_and_has_requests_but_no_limits() {
     for (path, content) in assets("").files.iter().chain(&assets(OVERRIDES).files) {
         if path.starts_with("bootstrap-manifests/") {
             let pod = Object::parse_all(&text(content)).unwrap().remove(0);
+            let requests = &pod.value()["spec"]["containers"][0]["resources"]["requests"];
+            assert!(requests["cpu"].is_string() && requests["memory"].is_string(), "{path}: {requests}");
             let pod = pod.value().to_string();
-            for word in ["secretName", "configMap", "serviceAccountName", "requests", "limits"] {
+            for word in ["secretName", "configMap", "serviceAccountName", "limits"] {
                 assert!(!pod.contains(word), "{path} has {word}");
             }
         }

@@ -28,7 +28,7 @@ use crate::{api, life};
 /// How often the simulated node acts.
 const TICK: Duration = Duration::from_secs(1);
 /// The timeout of gates, longer than anything takes on the simulated node.
-const TIMEOUT: Duration = Duration::from_secs(40);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// The arguments of `kayak up`.
 #[derive(Debug, Clone, Default)]
@@ -61,12 +61,16 @@ pub(crate) struct Machine {
 
 impl Machine {
     pub(crate) fn new(world: World) -> Self {
+        Self::with_tick(world, TICK)
+    }
+
+    pub(crate) fn with_tick(world: World, tick: Duration) -> Self {
         let sim = Arc::new(Sim::new(world));
         let mut life = JoinSet::new();
         let lives = Arc::clone(&sim);
         life.spawn(async move {
             loop {
-                tokio::time::sleep(TICK).await;
+                tokio::time::sleep(tick).await;
                 lives.change(life::tick);
             }
         });

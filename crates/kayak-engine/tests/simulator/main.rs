@@ -19,4 +19,5 @@ mod settings;
 #[path = "../../../kayak-core/tests/common/settings.rs"]
 mod settings_table;
 mod sim;
+mod slow_machine;
 mod world;
