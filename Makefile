@@ -26,10 +26,10 @@ RELEASE_URL       ?= file://$(CURDIR)/dist
 RELEASE_PROFILE   ?= dist
 RELEASE_ADD_ONS   ?= local-path-provisioner,metrics-server,skipper
 
-.PHONY: up down test check unit go-test e2e bench bench-fleets soak fuzz build bundle release deps deps-check deps-release \
+.PHONY: up down test check unit go-test e2e bench bench-fleets soak fuzz build bundle release deps deps-up deps-test deps-check deps-release \
 	$(addprefix soak-,settings $(PART))
 
-up: build bundle ## Bring a cluster up on this machine
+up: deps-up build bundle ## Bring a cluster up on this machine
 	$(KAYAK) up $(UP_FLAGS)
 
 down: ## Remove it
@@ -44,7 +44,7 @@ check: deps-check ## Formatting, lints, licences
 	cargo deny --log-level error check bans licenses sources
 
 # Always the whole workspace: with fewer crates, dependencies have fewer features and are compiled again.
-unit: deps target/docker-registry target/nss-modules ## Tests without clusters: all but e2e
+unit: deps-test target/docker-registry target/nss-modules ## Tests without clusters: all but e2e
 	$(CARGO_TEST) --lib --bins --test '[!e]*'
 
 # The flags of the bundle's build (crates/kayak-bundle/src/build/unit.rs), so that both share Go's build cache.
@@ -54,7 +54,7 @@ go-test: ## Tests of the ingress controller
 	$(GO) vet $(FLAGS) .
 	$(GO) test $(FLAGS) -ldflags='-s -w' -vet=off -timeout=2m .
 
-e2e: deps target/nft-bookworm target/nft-trixie target/ufw ## Tests with real etcd, nodes and clusters, as root
+e2e: deps-test target/nft-bookworm target/nft-trixie target/ufw ## Tests with real etcd, nodes and clusters, as root
 	$(CARGO_TEST) --no-run
 	$(KAYAK) bundle build
 	$(CARGO_TEST) --lib -- --ignored --test-threads=3 etcd::real
@@ -63,7 +63,7 @@ e2e: deps target/nft-bookworm target/nft-trixie target/ufw ## Tests with real et
 
 bench: MEASURE = compare ## Compare with kubeadm; writes to bench/results
 bench-fleets: MEASURE = fleets ## The same with several nodes
-bench bench-fleets: bundle
+bench bench-fleets: deps-test bundle
 	cargo build --profile dist --locked -p kayak
 	$(CARGO_TARGET)/kayak-bench $(MEASURE) --kayak $(dir $(CARGO_TARGET))dist/kayak --runs $(BENCH_RUNS) $(BENCH_FLAGS)
 
@@ -72,13 +72,13 @@ soak: $(addprefix soak-,$(PART)) ## Long tests; `PART=six-nodes` runs one part
 soak-simulator: build ## Interrupt simulated runs at every point
 	KAYAK_SIMULATOR_SEEDS=0-199 $(SOAK_TESTS) --test simulator
 
-soak-settings: bundle ## Only the scenarios that change settings
+soak-settings: deps-test bundle ## Only the scenarios that change settings
 	$(SOAK_TESTS) --test e2e -- settings::
 
-soak-rounds: bundle ## Create and remove clusters, and kill kayak in between
+soak-rounds: deps-test bundle ## Create and remove clusters, and kill kayak in between
 	$(CARGO_TARGET)/kayak-bench soak --kayak $(KAYAK) --rounds $(SOAK_ROUNDS) $(SOAK_FLAGS)
 
-soak-alone soak-one-node soak-own-cluster soak-machines soak-six-nodes soak-six-node-changes soak-applications soak-backup soak-upgrades soak-conformance: soak-%: bundle target/nft-bookworm target/nft-trixie ## All scenarios of a stage, some for longer
+soak-alone soak-one-node soak-own-cluster soak-machines soak-six-nodes soak-six-node-changes soak-applications soak-backup soak-upgrades soak-conformance: soak-%: deps-test bundle target/nft-bookworm target/nft-trixie ## All scenarios of a stage, some for longer
 	$(SOAK_TESTS) --test e2e -- '[$*]'
 
 soak-own-cluster: target/docker-registry
@@ -118,13 +118,18 @@ target/nft-%: | deps
 target/nss-modules: | deps
 	scripts/unpack-packages bookworm libnss-mdns,libnss-myhostname,libnss-resolve $@
 
-deps: ## Install missing Debian packages
+deps: ## Check what the build needs, and install missing packages with apt
 	scripts/install-deps
 
-deps-check: deps
+deps-up:
+	scripts/install-deps --root
+
+deps-test:
+	scripts/install-deps --test
+
+deps-check: deps-test
 	@command -v cargo-deny >/dev/null || cargo install --locked cargo-deny --version 0.20.2
 
 deps-release: deps
-	@grep -qx ID=debian /etc/os-release || { echo 'error: releases are built on Debian' >&2; exit 1; }
 	@command -v syft >/dev/null || { echo 'error: the SBOM needs `syft`: https://github.com/anchore/syft' >&2; exit 1; }
 	scripts/install-deps jq

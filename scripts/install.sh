@@ -28,7 +28,8 @@ main() {
 
     install -D -m 755 "$work/$file" "$directory/kayak" ||
         fail "failed to write to $directory; run this as root, or set KAYAK_INSTALL_DIR"
-    echo "installed $directory/kayak; start a cluster with \`sudo kayak up\`"
+    # The PATH of sudo lacks /usr/local/bin on some distributions.
+    echo "installed $directory/kayak; start a cluster with \`sudo $directory/kayak up\`"
 }
 
 main

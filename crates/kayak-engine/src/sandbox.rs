@@ -19,8 +19,11 @@ use tokio::time::{sleep, timeout};
 use crate::api::{self, ApiError};
 
 /// The inner shell executes commands until its standard input ends, which also happens when kayak is killed. The kernel kills
-/// the programs of a PID namespace with its first process.
-const GUARD: &str = r#"cd "$0" && unshare --pid --fork sh; cd / && rm -rf "$0""#;
+/// the programs of a PID namespace with its first process. An ordinary container may create no namespace, so there a process
+/// group takes its place.
+const GUARD: &str = r#"cd "$0" || exit
+if unshare --pid --fork true 2>/dev/null; then unshare --pid --fork sh; else setsid sh -c 'sh; kill -KILL 0'; fi 2>/dev/null
+cd / && rm -rf "$0""#;
 /// How many lines of a log an error shows.
 const LINES: usize = 5;
 
