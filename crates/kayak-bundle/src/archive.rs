@@ -9,7 +9,6 @@ use std::thread;
 use camino::{Utf8Path, Utf8PathBuf};
 use tar::{EntryType, Header};
 
-use crate::architecture;
 use crate::bundle::{Bundle, Image, OpenError};
 use crate::digest::{Digest, Hashing};
 use crate::files::{self, FileError, Lock};
@@ -190,7 +189,7 @@ fn check_whole(
 ) -> Result<(), ImportError> {
     let bundle =
         Bundle::open(directory).map_err(|source| ImportError::Open { file: file.to_owned(), source })?;
-    if let Some(architecture) = architecture::foreign(bundle.images().iter().map(|image| &image.descriptor)) {
+    if let Some(architecture) = bundle.foreign_architecture() {
         return Err(ImportError::Architecture { file: file.to_owned(), architecture });
     }
     match bundle.blobs().find(|blob| received.get(&blob.digest) != Some(&blob.size)) {

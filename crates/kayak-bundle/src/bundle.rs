@@ -116,6 +116,11 @@ impl Bundle {
         &self.images
     }
 
+    /// Returns the architecture of its images if they cannot run on this machine.
+    pub fn foreign_architecture(&self) -> Option<String> {
+        crate::architecture::foreign(self.images.iter().map(|image| &image.descriptor))
+    }
+
     /// Returns the image of a reference.
     pub fn image(&self, reference: &str) -> Option<&Image> {
         self.images.iter().find(|image| image.reference == reference)

@@ -24,6 +24,7 @@ mod unpack;
 mod userland;
 mod version;
 
+pub use self::architecture::own as architecture;
 pub use self::archive::{ArchiveError, ImportError};
 pub use self::build::{BuildError, BuildEvent, Options, build};
 pub use self::bundle::{Bundle, Damage, DamageKind, Image, OpenError};

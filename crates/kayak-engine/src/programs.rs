@@ -15,9 +15,6 @@ use sha2::{Digest as _, Sha256};
 
 use crate::rollout::{Verdict, ready};
 
-/// In Go's spelling.
-const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
-
 /// The SHA-256 digest of this kayak, which is the desired agent. Without it, agents count as up to date.
 pub(crate) static OWN_DIGEST: LazyLock<Option<String>> =
     LazyLock::new(|| hash(OWN_PROGRAM.into()).inspect_err(|error| tracing::warn!("{error}")).ok());
@@ -71,7 +68,7 @@ pub(crate) fn of_joined(
         let agent = node["metadata"]["annotations"][AGENT_DIGEST].as_str();
         // A bad update has to stop at the node that it broke, and be undone there.
         agent.is_some_and(|agent| agent.is_empty() || ready(Some(node)) == Verdict::Holds)
-            && node["status"]["nodeInfo"]["architecture"] == ARCHITECTURE
+            && node["status"]["nodeInfo"]["architecture"] == kayak_bundle::architecture()
     };
     let mut joined: Vec<_> = nodes.iter().filter(can_be_updated).collect();
     joined.sort_by_key(|node| node["metadata"]["labels"][&label.name] != label.value.as_str());
@@ -92,7 +89,7 @@ mod tests {
             let mut node = json!({
                 "metadata": { "name": name, "labels": {}, "annotations": { AGENT_DIGEST: format!("{AGENT}-{}", OWN_DIGEST.as_ref().unwrap()) } },
                 "status": {
-                    "nodeInfo": { "architecture": ARCHITECTURE, "kubeletVersion": "v2" },
+                    "nodeInfo": { "architecture": kayak_bundle::architecture(), "kubeletVersion": "v2" },
                     "conditions": [{ "type": "Ready", "status": "True" }],
                 },
             });

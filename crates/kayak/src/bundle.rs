@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use camino::Utf8Path;
+use camino::{Utf8Path, Utf8PathBuf};
 use kayak_bundle::registry::{
     Access, Login, Reference, RegistryError, Transfer, TransferEvent, TransferListener, docker_config,
 };
@@ -26,6 +26,20 @@ pub enum TransferError {
     Push { reference: String, source: RegistryError },
     #[error("failed to pull the bundle `{reference}`")]
     Pull { reference: String, source: RegistryError },
+}
+
+/// The cache was copied from another machine, or is shared with one.
+#[derive(Debug, thiserror::Error)]
+#[error("the bundle in `{directory}` is for {architecture}, which is not this machine's architecture")]
+pub struct ForeignBundle {
+    directory: Utf8PathBuf,
+    architecture: String,
+}
+
+impl ForeignBundle {
+    pub fn hints() -> Vec<String> {
+        vec!["nothing was changed; replace it with `kayak bundle build`".into(), IMPORT_HINT.into()]
+    }
 }
 
 impl TransferError {
@@ -78,7 +92,12 @@ pub fn obtain(
     progress: &Progress,
 ) -> Result<Bundle, Cause> {
     if let Some(bundle) = Bundle::complete(&options.bundle, needed)? {
-        return Ok(bundle);
+        return match bundle.foreign_architecture() {
+            Some(architecture) => {
+                Err(ForeignBundle { directory: options.bundle.clone(), architecture }.into())
+            }
+            None => Ok(bundle),
+        };
     }
     if let Some(reference) = released
         && release_has(&Catalog::embedded()?, needed)
@@ -146,6 +165,8 @@ pub fn with_bar(
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::report::Output;
 
@@ -154,6 +175,31 @@ mod tests {
         let catalog = Catalog::embedded().unwrap();
         assert!(release_has(&catalog, &catalog.references()));
         assert!(!release_has(&catalog, &Catalog::with_kubernetes(Some("1.35")).unwrap().references()));
+    }
+
+    #[test]
+    fn cached_bundle_of_another_architecture_is_refused() {
+        let cache = tempfile::tempdir().unwrap();
+        let options = Options::in_cache(Utf8Path::from_path(cache.path()).unwrap());
+        let blobs = options.bundle.join("blobs/sha256");
+        std::fs::create_dir_all(&blobs).unwrap();
+        let add = |kind: &str, content: &str| {
+            let digest = kayak_bundle::Digest::of(content.as_bytes());
+            std::fs::write(blobs.join(digest.hex()), content).unwrap();
+            json!({ "mediaType": format!("application/vnd.oci.image.{kind}"), "digest": digest, "size": content.len() })
+        };
+        let (config, layer) = (add("config.v1+json", "{}"), add("layer.v1.tar", ""));
+        let manifest = json!({ "schemaVersion": 2, "mediaType": "", "config": config, "layers": [layer] });
+        let mut image = add("manifest.v1+json", &manifest.to_string());
+        image["annotations"] = json!({ "io.containerd.image.name": "kayak.local/node:v1" });
+        image["platform"] = json!({ "os": "linux", "architecture": "s390x" });
+        let index = json!({ "schemaVersion": 2, "mediaType": "", "manifests": [image] });
+        std::fs::write(options.bundle.join("index.json"), index.to_string()).unwrap();
+
+        Bundle::open(&options.bundle).unwrap();
+        let needed = ["kayak.local/node:v1".to_owned()];
+        let error = obtain(None, &options, &needed, &Progress::new(Output::Json)).unwrap_err();
+        assert!(error.is::<ForeignBundle>() && error.to_string().contains("s390x"), "{error}");
     }
 
     /// The control loop asks for the bundle from inside the runtime.

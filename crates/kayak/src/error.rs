@@ -25,7 +25,7 @@ use kayak_engine::roles::RoleError;
 use kayak_engine::settings::SettingError;
 
 use crate::atomic_write::FileError;
-use crate::bundle::{TransferError, build_hints};
+use crate::bundle::{ForeignBundle, TransferError, build_hints};
 use crate::invoking_user::InvokingUserError;
 use crate::report;
 
@@ -168,6 +168,9 @@ fn advise(error: &(dyn Error + Send + Sync + 'static)) -> (Kind, Vec<String>) {
     }
     if let Some(ImageError::Unusable { source, .. }) = error.downcast_ref() {
         return (Kind::Usage, vec![crate::commands::image::remedy(source), "nothing was loaded".into()]);
+    }
+    if error.is::<ForeignBundle>() {
+        return (Kind::Usage, ForeignBundle::hints());
     }
     if let Some(build) = error.downcast_ref::<BuildError>() {
         return (Kind::Failed, build_hints(build));
@@ -421,6 +424,7 @@ fn join(error: &JoinError) -> &'static str {
         }
         JoinError::Clock { .. } | JoinError::NoTime(_) => "synchronize both clocks with NTP, and try again",
         JoinError::Skew(_) | JoinError::Invitation(_) => "use the same version of kayak as the cluster",
+        JoinError::Architecture { .. } => "all machines of a cluster need the same architecture",
         JoinError::NotInvited => {
             "on the cluster's first machine, set `join: true` in the configuration, and run `kayak up`"
         }

@@ -47,6 +47,9 @@ pub enum JoinError {
     NoTime(String),
     #[error(transparent)]
     Skew(#[from] Skew),
+    /// The cluster's pods name images of one architecture by digest.
+    #[error("the cluster's images are for {cluster}, and this machine is {own}")]
+    Architecture { cluster: String, own: String },
     #[error("the cluster does not let machines join: it has no ConfigMap `{INVITATION_CONFIG_MAP}`")]
     NotInvited,
     #[error("failed to parse the ConfigMap `{INVITATION_CONFIG_MAP}`: another version of kayak wrote it")]
@@ -77,7 +80,7 @@ pub struct JoinClient {
 }
 
 impl JoinClient {
-    /// Verifies the cluster's CA hash, then the token and the clocks. Changes nothing.
+    /// Verifies the cluster's CA hash, then the token, the clocks and the architecture. Changes nothing.
     pub async fn open(
         address: SocketAddr,
         token: &Token,
@@ -94,6 +97,10 @@ impl JoinClient {
             return Err(JoinError::Clock { seconds: ahead.abs(), direction });
         }
         let version = client.apiserver_version().await.map_err(ask("get the cluster's version"))?;
+        let own = format!("linux/{}", kayak_bundle::architecture());
+        if version.platform != own {
+            return Err(JoinError::Architecture { cluster: version.platform, own });
+        }
         may_join(&client, controller).await?;
         let invitation = invitation(&client).await?;
         let kubernetes = version.git_version;

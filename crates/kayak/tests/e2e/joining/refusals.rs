@@ -8,8 +8,8 @@ use super::{ADDRESSES, GUEST, Machines};
 use crate::cluster::{FIRST, Running, empty_directory, eventually, succeed};
 use crate::scan;
 
-/// The address of a server that has the certificate of the API server, but another clock.
-const LATE_SERVER: &str = "10.253.62.1:7000";
+/// The address of a server that has the certificate of the API server, but another clock or architecture.
+const FOREIGN_SERVER: &str = "10.253.62.1:7000";
 
 impl Machines {
     pub(super) fn assert_invalid_joins_are_refused(&self) {
@@ -50,8 +50,14 @@ impl Machines {
         for (arguments, words) in &cases {
             self.assert_refused(arguments, words);
         }
-        let _late = self.late_server();
-        self.assert_refused(&join(LATE_SERVER, hash, GUEST), &["s ahead of the cluster's", "NTP"]);
+        let foreign = self.foreign_server(0);
+        self.assert_refused(
+            &join(FOREIGN_SERVER, hash, GUEST),
+            &["for linux/s390x", "the same architecture"],
+        );
+        drop(foreign);
+        let _late = self.foreign_server(120);
+        self.assert_refused(&join(FOREIGN_SERVER, hash, GUEST), &["s ahead of the cluster's", "NTP"]);
         assert_eq!((self.second.ip("route"), self.records()), before);
     }
 
@@ -62,19 +68,21 @@ impl Machines {
         assert!(!self.guest.directory().exists() && !run.exists(), "{arguments:?}");
     }
 
-    /// Starts a server with the API server's certificate, whose clock is two minutes behind.
-    fn late_server(&self) -> Running {
+    /// Starts a server with the API server's certificate, another architecture, and a clock that is some seconds behind.
+    fn foreign_server(&self, behind: u32) -> Running {
         let directory = empty_directory("late-server");
         let mut date = Command::new("date");
-        date.args(["-u", "--date=-120 seconds", "+%a, %d %b %Y %H:%M:%S GMT"]);
+        date.args(["-u", &format!("--date=-{behind} seconds"), "+%a, %d %b %Y %H:%M:%S GMT"]);
+        let version = r#"{"gitVersion": "v1.36.0", "platform": "linux/s390x"}"#;
         let response = format!(
-            "HTTP/1.1 200 OK\r\nDate: {}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n",
-            succeed(date.env("LC_ALL", "C")).trim()
+            "HTTP/1.1 200 OK\r\nDate: {}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{version}",
+            succeed(date.env("LC_ALL", "C")).trim(),
+            version.len()
         );
         std::fs::write(directory.join("version"), response).unwrap();
         let tls = self.cluster.assets().join("tls");
         let mut server = self.first.command("openssl");
-        server.args(["s_server", "-quiet", "-HTTP", "-accept", LATE_SERVER]).current_dir(directory);
+        server.args(["s_server", "-quiet", "-HTTP", "-accept", FOREIGN_SERVER]).current_dir(directory);
         server
             .arg("-cert")
             .arg(tls.join("kube-apiserver.crt"))
@@ -83,7 +91,7 @@ impl Machines {
         server.arg("-cert_chain").arg(tls.join("ca.crt")).stdout(Stdio::null()).stderr(Stdio::null());
         let server = Running(server.spawn().unwrap());
         eventually("the late server", || {
-            let address: std::net::SocketAddr = LATE_SERVER.parse().unwrap();
+            let address: std::net::SocketAddr = FOREIGN_SERVER.parse().unwrap();
             if self.second.run(|| scan::accepts(address)) { Ok(()) } else { Err("it does not listen".into()) }
         });
         server
