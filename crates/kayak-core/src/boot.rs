@@ -21,6 +21,7 @@ pub struct Boot {
     pub cache: Utf8PathBuf,
     /// Whether this is one of the cluster's `machines`. It starts and stops its own nodes only.
     pub is_one_of_machines: bool,
+    pub has_selinux: bool,
 }
 
 impl Boot {
@@ -83,7 +84,9 @@ impl Init {
 
 fn unit(boot: &Boot) -> String {
     let (Boot { cluster, program, state, cache, .. }, arguments) = (boot, boot.arguments());
-    let program = quoted(program.as_str());
+    // SELinux forbids systemd to execute files below /var/lib. A service that begins with `env` is unconfined, and may.
+    let launcher = if boot.has_selinux { "/usr/bin/env " } else { "" };
+    let program = format!("{launcher}{}", quoted(program.as_str()));
     let state_variable = quoted(&format!("KAYAK_STATE_DIR={state}"));
     let cache_variable = quoted(&format!("KAYAK_CACHE_DIR={cache}"));
     let (state, cache) = (quoted(state.as_str()), quoted(cache.as_str()));
@@ -132,7 +135,7 @@ fn script(boot: &Boot) -> String {
          export KAYAK_CACHE_DIR={cache}\n\
          \n\
          depend() {{\n\
-         \x20 use localmount\n\
+         \x20 use localmount cgroups\n\
          \x20 after net networking ntpd chronyd\n\
          }}\n\
          \n\
@@ -166,12 +169,21 @@ mod tests {
             state: state.into(),
             cache: "/root/.cache/kayak".into(),
             is_one_of_machines: false,
+            has_selinux: false,
         }
     }
 
     #[test]
     fn systemd_unit() {
         insta::assert_snapshot!(Init::Systemd.text(&boot("/var/lib/kayak")));
+    }
+
+    #[test]
+    fn with_selinux_systemd_executes_no_file_of_the_state_directory() {
+        let unit = Init::Systemd.text(&Boot { has_selinux: true, ..boot("/var/lib/kayak") });
+        let commands: Vec<_> = unit.lines().filter(|line| line.starts_with("Exec")).collect();
+        let is_launched = |line: &&str| line.contains(r#"=/usr/bin/env "/var/lib/kayak/home/bin/kayak" "#);
+        assert!(commands.len() == 2 && commands.iter().all(is_launched), "{unit}");
     }
 
     #[test]

@@ -35,9 +35,17 @@ impl Unit {
         let (state, cache) = (camino::absolute_utf8(&dirs.state)?, camino::absolute_utf8(&dirs.cache)?);
         let (program, is_one_of_machines) =
             (program(&state, cluster), dirs.cluster(cluster).join(REPLICA).exists());
+        let has_selinux = Utf8Path::new("/sys/fs/selinux/enforce").exists();
         Ok(Self {
             init,
-            boot: Boot { cluster: cluster.to_owned(), program, state, cache, is_one_of_machines },
+            boot: Boot {
+                cluster: cluster.to_owned(),
+                program,
+                state,
+                cache,
+                is_one_of_machines,
+                has_selinux,
+            },
         })
     }
 
@@ -74,6 +82,8 @@ impl Unit {
         let Some(found) = read(&self.file())? else { return Ok(false) };
         let own = self.init.text(&self.boot);
         let run = own.lines().find(|line| line.ends_with(" resume")).unwrap_or_default();
+        // The words before the quoted program depend on SELinux.
+        let run = run.trim_start_matches(|character| !matches!(character, '"' | '\''));
         Ok(!String::from_utf8_lossy(&found).contains(run))
     }
 }

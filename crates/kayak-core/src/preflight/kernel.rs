@@ -84,7 +84,8 @@ fn check_cgroups(cgroups: &Cgroups, found: &mut Findings) {
             "cgroup-controllers-missing",
             format!("these cgroup controllers are not mounted: {}", missing.join(", ")),
             "the kubelet does not start without them",
-            "enable them in the kernel's command line (`cgroup_enable=memory` on some boards), and mount /sys/fs/cgroup",
+            "enable them in the kernel's command line (on a Raspberry Pi, `cgroup_enable=memory` in /boot/firmware/cmdline.txt), \
+             and mount /sys/fs/cgroup",
         );
     }
     if !cgroups.read_only.is_empty() {

@@ -15,6 +15,7 @@ use crate::sockets::SocketRow;
 #[derive(Debug, Clone)]
 pub struct Machine {
     pub rights: Rights,
+    pub security_modules: SecurityModules,
     /// Programs that kayak needs and that are not in `PATH`.
     pub missing_programs: Vec<String>,
     pub kernel: Kernel,
@@ -43,6 +44,14 @@ pub struct Rights {
     pub capabilities: Fact<BTreeSet<String>>,
     /// Filters of system calls: a seccomp filter, an AppArmor profile.
     pub confined_by: Vec<String>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct SecurityModules {
+    /// The domain of this process, if SELinux is enforcing.
+    pub selinux_domain: Option<String>,
+    /// The profiles in enforce mode.
+    pub apparmor_profiles: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone)]

@@ -9,6 +9,7 @@ mod machine;
 mod network;
 mod rights;
 mod room;
+mod security_modules;
 #[cfg(test)]
 mod tests;
 
@@ -20,7 +21,7 @@ pub use self::host::on_loopback;
 pub use self::kernel::FEATURES;
 pub use self::machine::{
     Capacity, Cgroups, Clock, Directory, Interface, Kernel, Limits, Machine, Memory, Network, OtherCluster,
-    Rights, Route,
+    Rights, Route, SecurityModules,
 };
 use crate::cluster::Cluster;
 use crate::plan::Fact;
@@ -58,6 +59,7 @@ pub struct Finding {
 pub fn findings(cluster: &Cluster, machine: &Machine) -> Vec<Finding> {
     let mut found = Findings::default();
     rights::check(machine, &mut found);
+    security_modules::check(&machine.security_modules, &mut found);
     kernel::check(machine, &mut found);
     room::check(cluster, machine, &mut found);
     network::check(cluster, &machine.network, &mut found);

@@ -26,6 +26,17 @@ pub(super) fn check(cluster: &Cluster, machine: &Machine, found: &mut Findings) 
         check_state(state, found);
         check_overlay(state, machine, found);
     }
+    if let Some(cache) = cache
+        && cache.options.contains("noexec")
+        && !state.is_some_and(|state| state.options.contains("noexec"))
+    {
+        found.error(
+            "mounted-restricted",
+            format!("the file system of `{}` is mounted with `noexec`", cache.path),
+            "kayak runs programs from there to import images",
+            "set KAYAK_CACHE_DIR to another file system, or mount this one without the option",
+        );
+    }
     if let (Some(state), Some(cache)) = (state, cache)
         && state.device != cache.device
     {
@@ -73,7 +84,8 @@ fn check_memory(needed: u64, memory: &Memory, found: &mut Findings) {
             "swap-on",
             format!("the machine has {} MiB of swap space", memory.swap / MIB),
             "pods that are swapped out are slow, and their Secrets may be written to the disk unencrypted",
-            "to switch swap off, run `swapoff -a`",
+            "nothing needs to change for zram or encrypted swap, nor with cgroup v2, where the kubelet keeps pods in memory; \
+             otherwise run `swapoff -a`",
         );
     }
 }

@@ -50,6 +50,7 @@ fn good() -> Machine {
             capabilities: Fact::Known(rights::NEEDED.map(str::to_owned).into()),
             confined_by: Vec::new(),
         },
+        security_modules: SecurityModules::default(),
         missing_programs: Vec::new(),
         kernel: Kernel {
             version: Fact::Known((6, 12)),
@@ -123,6 +124,14 @@ const CASES: &[Case] = &[
         known(&mut m.rights.capabilities).remove("CAP_MKNOD");
     }),
     ("program-missing", Severity::Error, |m| m.missing_programs.push("nsenter".into())),
+    ("selinux-confined", Severity::Error, |m| m.security_modules.selinux_domain = Some("container_t".into())),
+    ("selinux-enforcing", Severity::Warning, |m| {
+        m.security_modules.selinux_domain = Some("unconfined_t".into());
+    }),
+    ("apparmor-profiles", Severity::Warning, |m| {
+        m.security_modules.apparmor_profiles = ["tcpdump".into()].into();
+    }),
+    ("mounted-restricted", Severity::Error, |m| known(&mut m.cache).options = ["noexec".into()].into()),
     ("kernel-old", Severity::Error, |m| m.kernel.version = Fact::Known((5, 12))),
     ("kernel-feature-missing", Severity::Error, |m| {
         m.kernel.features.insert("vxlan".into(), Fact::Known(false));
@@ -211,6 +220,14 @@ fn all_findings_are_listed_worst_first() {
     let severities: Vec<_> =
         reported(&cluster(""), &machine).into_iter().map(|(_, severity)| severity).collect();
     assert_eq!(severities, [Severity::Error, Severity::Warning, Severity::Unknown]);
+}
+
+#[test]
+fn profiles_that_attach_to_no_pod_are_not_reported() {
+    let mut machine = good();
+    let profiles = ["docker-default", "lsb_release", "nvidia_modprobe//kmod", "/usr/bin/man", "snap.lxd.lxc"];
+    machine.security_modules.apparmor_profiles = profiles.map(str::to_owned).into();
+    assert_eq!(reported(&cluster(""), &machine), []);
 }
 
 #[test]

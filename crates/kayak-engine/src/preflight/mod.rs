@@ -4,6 +4,7 @@ mod disk;
 mod kernel;
 mod listeners;
 mod network;
+mod security_modules;
 mod survivor;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,6 +55,7 @@ pub async fn look_at_machine(cluster: &Cluster, dirs: &Dirs) -> Machine {
     let state = disk::look(&dirs.state, &mounts);
     Machine {
         rights: rights(),
+        security_modules: security_modules::look(),
         missing_programs: missing_programs(),
         kernel: kernel::look(),
         cgroups: kernel::cgroups(&mounts),

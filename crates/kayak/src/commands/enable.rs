@@ -17,7 +17,8 @@ use crate::report::{self, Output};
 /// `kayak resume` and `kayak stop` from a copy of this program in the cluster's directory: `kayak upgrade` replaces the
 /// copy. This command does not start or stop the cluster. `kayak disable` removes the service.
 ///
-/// With `machines`, each one gets a service that starts its own nodes. Docker and Podman need none.
+/// With `machines`, each one gets a service that starts its own nodes. Docker needs none. For Podman on this machine,
+/// the command enables podman-restart.service.
 #[derive(clap::Args)]
 pub struct EnableArgs {
     /// The init system of this machine; detected by default

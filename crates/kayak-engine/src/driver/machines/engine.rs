@@ -22,12 +22,14 @@ const CAPABILITIES: &str = "DAC_READ_SEARCH LINUX_IMMUTABLE NET_BROADCAST NET_AD
 /// It protects the control plane from the OOM killer, but such engines lack it.
 const OPTIONAL_CAPABILITY: &str = "--cap-add=SYS_RESOURCE";
 
-const OPTIONS: [&str; 9] = [
-    "--restart=unless-stopped",
+const OPTIONS: [&str; 10] = [
+    // Podman's default of 2048 would count the threads of all nodes and pods.
+    "--pids-limit=-1",
     "--stop-timeout=60",
     "--cgroupns=private",
     "--security-opt=seccomp=unconfined",
     "--security-opt=apparmor=unconfined",
+    "--security-opt=label=disable",
     "--security-opt=systempaths=unconfined",
     "--device-cgroup-rule=a *:* rwm",
     "--tmpfs=/run:exec,mode=755",
@@ -40,6 +42,9 @@ pub(super) enum State {
     Stopped { options: String },
     Running { options: String },
 }
+
+/// Podman has no daemon: this service starts its containers at boot.
+const PODMAN_RESTART: &str = "podman-restart.service";
 
 /// A cluster's container.
 pub(super) struct Container<'a> {
@@ -82,6 +87,36 @@ impl Container<'_> {
         Ok(if runs == "true" { State::Running { options } } else { State::Stopped { options } })
     }
 
+    fn is_podman(&self) -> bool {
+        self.engine.program == "podman"
+    }
+
+    /// Makes the engine start its containers at boot. Docker does that by itself.
+    pub(super) async fn enable(&self, machine: &str) -> Result<(), Cause> {
+        if !self.is_podman() {
+            return Ok(());
+        }
+        if self.engine.arguments.is_empty() {
+            command::run(Command::new("systemctl").args(["enable", PODMAN_RESTART]), "").await?;
+        } else {
+            tracing::warn!(
+                "`{machine}` starts at boot only after you ran `systemctl enable {PODMAN_RESTART}` there"
+            );
+        }
+        Ok(())
+    }
+
+    /// Refuses an engine that cannot run this kayak and its images.
+    pub(super) async fn require_own_architecture(&self) -> Result<(), Cause> {
+        // Podman names it as Go does, Docker as `uname` does.
+        let format = if self.is_podman() { "--format={{.Host.Arch}}" } else { "--format={{.Architecture}}" };
+        let (found, own) = (self.run(&["info", format]).await?, kayak_bundle::architecture());
+        if [own, std::env::consts::ARCH].contains(&found.as_str()) {
+            return Ok(());
+        }
+        Err(format!("the machine has the architecture {found}, and this kayak is for {own}").into())
+    }
+
     /// Creates the container, or replaces it. The volume stays.
     pub(super) async fn create(
         &self,
@@ -107,6 +142,8 @@ impl Container<'_> {
     async fn run_with(&self, options: &[String], more: &[&str]) -> Result<(), Cause> {
         let name = self.name();
         let mut run = self.command(&["run", "--detach", "--name", &name]);
+        // Before Podman 5.8, its service ignores containers with `unless-stopped`.
+        run.arg(if self.is_podman() { "--restart=always" } else { "--restart=unless-stopped" });
         run.args(OPTIONS).args(more).args(options);
         run.args(CAPABILITIES.split(' ').map(|capability| format!("--cap-add={capability}")));
         run.args([

@@ -71,6 +71,8 @@ impl Machines {
                     container.start().await.map_err(Cause::from)?;
                 }
                 State::Absent | State::Stopped { .. } | State::Running { .. } => {
+                    let architecture = container.require_own_architecture().await;
+                    architecture.map_err(|error| machine.connection.unreachable(error.to_string()))?;
                     let had_data = container.has_volume().await.map_err(Cause::from)?;
                     let image = cluster.images.node.split('@').next().unwrap_or_default();
                     if let Err(error) = container.create(&options, &bundle()?, image).await {
@@ -106,6 +108,12 @@ impl Machines {
         is_enabled: bool,
     ) -> Result<BTreeMap<String, Vec<Utf8PathBuf>>, MachinesError> {
         self.publish(|record| Ok(Record { is_enabled, ..record })).await?;
+        // `disable` leaves the engine's service alone, since other containers may need it.
+        for machine in self.present().filter(|_| is_enabled) {
+            if let Some(container) = machine.connection.login.container() {
+                container.enable(machine.name()).await?;
+            }
+        }
         let request = if is_enabled { Request::Enable } else { Request::Disable };
         let with_init = self.present().filter(|machine| machine.connection.login.container().is_none());
         let set = async |machine: &Machine| {
