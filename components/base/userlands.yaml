@@ -5,4 +5,5 @@ license: LicenseRef-Debian
 packages:
   flannel: [ca-certificates, coreutils, dash, iptables, nftables]
   kubernetes: [ca-certificates, coreutils, dash, nftables]
-  node: [bash, busybox, ca-certificates, coreutils, grep, iproute2, mount, nftables, sed, tar, util-linux]
+  # Without usr-is-merged, nfs-common brings usrmerge and all of Perl.
+  node: [apt, bash, busybox, ca-certificates, coreutils, dpkg, grep, iproute2, mount, nfs-common, nftables, sed, tar, usr-is-merged, util-linux]

@@ -30,11 +30,24 @@ images:
   - name: node
     userland: node
     files:
+      /opt/cni/bin/bandwidth: cni-plugins/bandwidth
       /opt/cni/bin/bridge: cni-plugins/bridge
+      /opt/cni/bin/dhcp: cni-plugins/dhcp
+      /opt/cni/bin/dummy: cni-plugins/dummy
+      /opt/cni/bin/firewall: cni-plugins/firewall
+      /opt/cni/bin/host-device: cni-plugins/host-device
       /opt/cni/bin/host-local: cni-plugins/host-local
+      /opt/cni/bin/ipvlan: cni-plugins/ipvlan
       /opt/cni/bin/loopback: cni-plugins/loopback
+      /opt/cni/bin/macvlan: cni-plugins/macvlan
       /opt/cni/bin/portmap: cni-plugins/portmap
       /opt/cni/bin/ptp: cni-plugins/ptp
+      /opt/cni/bin/sbr: cni-plugins/sbr
+      /opt/cni/bin/static: cni-plugins/static
+      /opt/cni/bin/tap: cni-plugins/tap
+      /opt/cni/bin/tuning: cni-plugins/tuning
+      /opt/cni/bin/vlan: cni-plugins/vlan
+      /opt/cni/bin/vrf: cni-plugins/vrf
       /usr/local/bin/containerd: containerd/containerd
       /usr/local/bin/containerd-shim-runc-v2: containerd/containerd-shim-runc-v2
       /usr/local/bin/ctr: containerd/ctr

@@ -24,6 +24,7 @@ use crate::api_address::{self, ApiAddress};
 use crate::content::{self, Digests};
 use crate::controllers::{self, Controllers};
 use crate::databases::Databases;
+use crate::devices::Devices;
 use crate::load_balancer::{Clients, Handover, Limits};
 use crate::role::Role;
 use crate::status::{StatusError, StatusStore};
@@ -31,9 +32,9 @@ use crate::supervise::Supervisor;
 use crate::tasks::TaskGroups;
 use crate::vip::Vip;
 use crate::{
-    address, approver, backups, certificates, checkpoint, disk, etcd, images, leases, load_balancer, metrics,
-    nat_exemption, pod_network, prepare, programs, registration, remote_members, replicas, role, services,
-    settings, status, vip, volumes,
+    address, approver, backups, certificates, checkpoint, crash_loop, disk, etcd, images, leases,
+    load_balancer, metrics, nat_exemption, packages, pod_network, prepare, programs, registration,
+    remote_members, replicas, role, services, settings, status, vip, volumes,
 };
 
 const OPEN_FILES: u64 = 65_536;
@@ -216,6 +217,15 @@ impl Agent {
         });
         let with_hosts = remote_members::add_hosts(config, &controllers.borrow());
         prepare(&with_hosts, status_store).await;
+        tasks.ensure("devices", (), |(), tasks| {
+            if let Some(devices) = Devices::of_node() {
+                tasks.spawn(devices.follow(status_store.clone()));
+            }
+        });
+        tasks.ensure("packages", config.packages.clone(), |packages, tasks| {
+            tasks.spawn(packages::run(packages.clone(), status_store.clone()));
+        });
+        tasks.ensure("crash loops", (), |(), tasks| drop(tasks.spawn(crash_loop::run())));
         volumes::restore(status_store).await;
         if config.controller.is_some() {
             // Before anything uses them: the machine may have been off until they expired.

@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::tls::{TlsClient, TlsError};
+use crate::tls::{TlsClient, TlsError, unverified};
 
 /// etcd's metrics have about 200 kB.
 const BODY_LIMIT: usize = 1 << 20;
@@ -79,6 +79,16 @@ impl Connection {
         let stream = connector.connect(tls.server_name.clone(), stream).await;
         let stream = stream.map_err(|source| HttpError::Handshake { address, source })?;
         Self::start(stream, tls.server_name.to_str().into_owned()).await
+    }
+
+    /// Connects with TLS, and accepts any certificate.
+    pub(crate) async fn open_unverified(address: SocketAddr) -> Result<Self, HttpError> {
+        let stream =
+            TcpStream::connect(address).await.map_err(|source| HttpError::Connect { address, source })?;
+        let stream =
+            unverified::connector().map_err(HttpError::Tls)?.connect(address.ip().into(), stream).await;
+        Self::start(stream.map_err(|source| HttpError::Handshake { address, source })?, address.to_string())
+            .await
     }
 
     async fn start(

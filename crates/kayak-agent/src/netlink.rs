@@ -16,9 +16,9 @@ use tokio::io::unix::AsyncFd;
 use crate::descriptor;
 
 // linux/netlink.h, linux/rtnetlink.h, linux/if_addr.h, linux/socket.h.
-const HEADER: usize = 16;
-const REQUEST: u16 = 0x1;
-const ACKNOWLEDGE: u16 = 0x4;
+pub(crate) const HEADER: usize = 16;
+pub(crate) const REQUEST: u16 = 0x1;
+pub(crate) const ACKNOWLEDGE: u16 = 0x4;
 const EXCLUSIVE: u16 = 0x200;
 const CREATE: u16 = 0x400;
 const NEW_ADDRESS: u16 = 20;
@@ -95,16 +95,20 @@ fn encode(kind: u16, flags: u16, address: &LinkAddress<'_>) -> Vec<u8> {
     } else if let Some(label) = address.label {
         body.extend(attribute(LABEL, format!("{label}\0").as_bytes()));
     }
+    message(kind, REQUEST | ACKNOWLEDGE | flags, &body)
+}
+
+pub(crate) fn message(kind: u16, flags: u16, body: &[u8]) -> Vec<u8> {
     let mut request = u32::try_from(HEADER + body.len()).unwrap_or(u32::MAX).to_ne_bytes().to_vec();
     request.extend(kind.to_ne_bytes());
-    request.extend((REQUEST | ACKNOWLEDGE | flags).to_ne_bytes());
+    request.extend(flags.to_ne_bytes());
     // Sequence number and sender, which are not needed for a single request.
     request.extend([0; 8]);
     request.extend(body);
     request
 }
 
-fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
+pub(crate) fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
     let mut bytes = u16::try_from(4 + value.len()).unwrap_or(u16::MAX).to_ne_bytes().to_vec();
     bytes.extend(kind.to_ne_bytes());
     bytes.extend(value);

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use kayak_core::pods::{ContainerRow, Exit, PodRow, State};
 use kayak_cri::v1::{
-    Container, ContainerFilter, ContainerState, ContainerStatus, ContainerStatusRequest,
-    ListPodSandboxRequest, PodSandbox, PodSandboxState,
+    Container, ContainerFilter, ContainerState, ContainerStatus, ContainerStatusRequest, PodSandbox,
+    PodSandboxState,
 };
 use kayak_cri::{RESTART_COUNT, RuntimeClient};
 use time::{Duration, OffsetDateTime};
@@ -16,8 +16,7 @@ use crate::tail::{self, last_lines};
 /// Returns the pods sorted by namespace and name, with the last `tail` lines of each container's log.
 pub async fn list(tail: usize) -> Result<Vec<PodRow>, RuntimeError> {
     let mut runtime = runtime::connect().await?;
-    let pods = runtime.list_pod_sandbox(ListPodSandboxRequest::default()).await;
-    let pods = pods.map_err(RuntimeError::failed_to("list pods"))?.into_inner().items;
+    let pods = runtime::sandboxes(&mut runtime).await?;
     let containers = runtime::containers(&mut runtime, ContainerFilter::default()).await?;
     let now = OffsetDateTime::now_utc();
     let mut rows = Vec::new();

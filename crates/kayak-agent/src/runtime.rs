@@ -6,7 +6,7 @@ use kayak_core::object::{Object, ObjectError, list};
 use kayak_core::paths::CRI_SOCKET;
 use kayak_cri::v1::{
     Container, ContainerFilter, ContainerState, ContainerStateValue, ListContainersRequest,
-    StopContainerRequest,
+    ListPodSandboxRequest, PodSandbox, StopContainerRequest,
 };
 use kayak_cri::{CONTAINER_NAME, ConnectError, POD_NAMESPACE, POD_UID, RuntimeClient};
 
@@ -41,6 +41,11 @@ pub(crate) async fn containers(
 ) -> Result<Vec<Container>, RuntimeError> {
     let response = runtime.list_containers(ListContainersRequest { filter: Some(filter) }).await;
     Ok(response.map_err(RuntimeError::failed_to("list containers"))?.into_inner().containers)
+}
+
+pub(crate) async fn sandboxes(runtime: &mut RuntimeClient) -> Result<Vec<PodSandbox>, RuntimeError> {
+    let response = runtime.list_pod_sandbox(ListPodSandboxRequest::default()).await;
+    Ok(response.map_err(RuntimeError::failed_to("list pods"))?.into_inner().items)
 }
 
 /// Stops a container of a pod. The kubelet starts it again.

@@ -40,6 +40,7 @@ pub(crate) fn node_config() -> NodeConfig {
         services: kayak_core::services::Mode::Nodes,
         publishes_with_others: false,
         metrics: false,
+        packages: None,
         cluster: "test".into(),
         name: "cp-1".into(),
         address: IpAddr::from([10, 0, 0, 2]),

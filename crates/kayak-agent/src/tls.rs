@@ -1,5 +1,7 @@
 //! TLS clients and servers for the node's own components.
 
+pub(crate) mod unverified;
+
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;

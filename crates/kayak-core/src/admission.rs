@@ -1,6 +1,7 @@
 //! What the API refuses by admission policies. RBAC grants whole objects, so a node, a component or a user could write
 //! fields that take over other nodes or their connections; and certificates cannot be revoked.
 
+mod host_paths;
 mod kubelets;
 mod priority;
 mod system_pods;
@@ -105,7 +106,8 @@ pub(crate) fn everywhere(cluster: &Cluster) -> Vec<Object> {
         kubelets::applied_fields(),
         kubelets::static_pods(),
     ];
-    let of_pods = [priority::system_priorities(cluster), system_pods::limits()];
+    let of_pods =
+        [priority::system_priorities(cluster), system_pods::limits(), host_paths::unlisted(cluster)];
     let rules = of_nodes.into_iter().chain(workers(cluster)).chain(of_pods).chain(network_policies(cluster));
     rules.flat_map(Rule::objects).collect()
 }

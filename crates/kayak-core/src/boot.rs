@@ -31,8 +31,8 @@ impl Boot {
     }
 }
 
-/// More than the driver's timeout for stopping a node.
-const STOP_SECONDS: u32 = 60;
+/// More than the grace periods of pods and the driver's timeout for stopping a node.
+pub const STOP_SECONDS: u64 = crate::shutdown::LIMIT.as_secs() + 60;
 
 /// After this time systemd runs `kayak resume` again, which continues: the nodes keep running.
 const START_SECONDS: u32 = 900;
@@ -91,13 +91,13 @@ fn unit(boot: &Boot) -> String {
     let cache_variable = quoted(&format!("KAYAK_CACHE_DIR={cache}"));
     let (state, cache) = (quoted(state.as_str()), quoted(cache.as_str()));
     // The nodes are not in the unit's cgroup: only `kayak stop` stops them. The cluster forwards DNS queries to the name
-    // servers that this machine gets from its network.
+    // servers that this machine gets from its network. Pods may use network file systems until they have ended.
     format!(
         "# Written by `kayak enable`; `kayak disable` removes it.\n\
          [Unit]\n\
          Description=kayak cluster {cluster}\n\
          Wants=network-online.target\n\
-         After=network-online.target time-sync.target\n\
+         After=network-online.target time-sync.target remote-fs.target\n\
          RequiresMountsFor={state} {cache}\n\
          \n\
          [Service]\n\
@@ -135,7 +135,7 @@ fn script(boot: &Boot) -> String {
          export KAYAK_CACHE_DIR={cache}\n\
          \n\
          depend() {{\n\
-         \x20 use localmount cgroups\n\
+         \x20 use localmount netmount cgroups\n\
          \x20 after net networking ntpd chronyd\n\
          }}\n\
          \n\

@@ -5,7 +5,9 @@ use serde_json::{Value, json};
 
 use crate::component::{Component, Env, Probe, STARTUP_WAIT, Workload};
 use crate::config::{ControllerLabel, Quantity, Resources};
-use crate::names::{CONTROLLER_LABEL, TEMPORARY_PREFIX};
+use crate::names::{
+    CONTROLLER_LABEL, COREDNS, KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_SCHEDULER, TEMPORARY_PREFIX,
+};
 use crate::object::{Object, object, short_digest};
 use crate::paths::{BINARY_DIR, SECRETS_DIR, TOKEN, config_dir, secret_dir};
 use crate::pki::is_leaf;
@@ -39,7 +41,10 @@ pub fn temporary_pod(component: &Component) -> Value {
 
 pub fn static_pod(component: &Component) -> Value {
     let mut spec = pod_spec(component, Form::Static);
-    let mut pod = pod(component.name, &labels(component), &spec);
+    let mut labels = labels(component);
+    // The API refuses other labels of static pods: `admission::kubelets`.
+    labels["component"] = json!(component.name);
+    let mut pod = pod(component.name, &labels, &spec);
     let digest = |spec: &Value| short_digest(spec.to_string().as_bytes());
     // New CAs change the manifest too, and the mirror pod shows every change.
     pod["metadata"]["annotations"] =
@@ -63,7 +68,8 @@ fn pod(name: &str, labels: &Value, spec: &Value) -> Value {
 
 /// Renders a component's DaemonSet or Deployment, or `None` for static pods.
 pub fn workload(component: &Component, controller: &ControllerLabel) -> Option<Object> {
-    let metadata = json!({ "name": component.name, "namespace": "kube-system", "labels": labels(component) });
+    let metadata =
+        json!({ "name": component.name, "namespace": "kube-system", "labels": pod_labels(component) });
     let selector = json!({ "matchLabels": { "app.kubernetes.io/name": component.name } });
     let mut spec = pod_spec(component, Form::Template);
     let surge = json!({ "type": "RollingUpdate", "rollingUpdate": { "maxSurge": 1, "maxUnavailable": 0 } });
@@ -93,7 +99,7 @@ pub fn workload(component: &Component, controller: &ControllerLabel) -> Option<O
     };
     let template = json!({
         "metadata": {
-            "labels": labels(component),
+            "labels": pod_labels(component),
             // Changed certificates or settings cause a rollout.
             "annotations": { "kayak/inputs": inputs(component) },
         },
@@ -133,6 +139,18 @@ pub fn config_map(component: &Component) -> Option<Object> {
 
 fn labels(component: &Component) -> Value {
     json!({ "app.kubernetes.io/name": component.name, "app.kubernetes.io/managed-by": "kayak" })
+}
+
+/// Adds the labels that other distributions use, and that charts select. kayak's own selectors cannot use them: the selector of an
+/// existing workload is immutable.
+fn pod_labels(component: &Component) -> Value {
+    let mut labels = labels(component);
+    labels["k8s-app"] = json!(if component.name == COREDNS { "kube-dns" } else { component.name });
+    labels["component"] = json!(component.name);
+    if [KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_SCHEDULER].contains(&component.name) {
+        labels["tier"] = json!("control-plane");
+    }
+    labels
 }
 
 /// A digest of the component's files, without those that it reads again when they change.

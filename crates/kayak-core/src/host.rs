@@ -16,7 +16,7 @@ use crate::format;
 use crate::join::control;
 use crate::kubeconfig;
 use crate::names::{ETCD, KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_SCHEDULER};
-use crate::node::{Controller, EtcdClient, Frontend, NodeConfig, PodNetworkConfig, Signer};
+use crate::node::{Controller, EtcdClient, Frontend, NodeConfig, Packages, PodNetworkConfig, Signer};
 use crate::object::to_yaml;
 use crate::paths::{
     AGENT_KUBECONFIG, CA_FILE, CLUSTER_CONFIG, ETCD_MEMBERS_FILE, JOINED_CLUSTER, KUBELET_KUBECONFIG,
@@ -190,6 +190,11 @@ fn config(cluster: &Cluster, node: &Node) -> NodeConfig {
         services: crate::services::Mode::of(&cluster.config.network),
         publishes_with_others: cluster.machines.len() > 1 && !cluster.config.network.publish.is_empty(),
         metrics: cluster.config.metrics.prometheus_namespace.is_some(),
+        packages: cluster.settings(node).filter(|it| !it.packages.is_empty()).map(|settings| Packages {
+            names: settings.packages.clone(),
+            sources: settings.package_sources.clone(),
+            env: registry::proxy(cluster),
+        }),
     }
 }
 

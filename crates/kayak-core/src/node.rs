@@ -78,6 +78,18 @@ pub struct NodeConfig {
     /// Whether the agent serves metrics.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub metrics: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub packages: Option<Packages>,
+}
+
+/// Debian packages that the agent adds to the node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Packages {
+    pub names: Vec<String>,
+    /// Lines of sources.list(5). Empty for Debian's own servers.
+    pub sources: Vec<String>,
+    /// The variables for the proxy.
+    pub env: BTreeMap<String, String>,
 }
 
 impl NodeConfig {

@@ -80,6 +80,12 @@ pub const BACKUP_SCHEDULE: &str = "/etc/kubernetes/static/pki/backup.json";
 pub const BACKUP_DIR: &str = "/kayak-backups";
 /// With `network.publish`, on controllers: the network namespace of the machine.
 pub const MACHINE_NETWORK: &str = "/run/machine-network";
+/// With `nodes[].devices`: the machine's `/dev`.
+pub const MACHINE_DEVICES: &str = "/run/machine-devices";
+/// The variable of a node's first process that lists those devices, in JSON.
+pub const DEVICES_VARIABLE: &str = "KAYAK_DEVICES";
+/// The unpacked files of `nodes[].packages`. Links in the root file system lead there.
+pub const PACKAGES_ROOT: &str = "/var/lib/kayak/packages";
 /// The directories of PersistentVolumes, which a backup can contain.
 pub const VOLUMES_DIR: &str = "/var/volumes";
 /// Tar archives that the agent unpacks into [`VOLUMES_DIR`] before any pod starts.

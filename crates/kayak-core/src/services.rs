@@ -4,7 +4,7 @@ mod assign;
 mod publish;
 
 pub use assign::{Facts, assign};
-pub use publish::{publish_rules, publish_table};
+pub use publish::{publish_rules, publish_table, published_udp};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

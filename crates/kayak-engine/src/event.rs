@@ -2,7 +2,7 @@
 
 use kayak_core::object::ObjectId;
 use kayak_core::plan::{Check, Edit, PhaseId, Skipped};
-use kayak_core::released;
+use kayak_core::{released, shutdown};
 use serde::Serialize;
 
 /// `LeftAlone` and `Stale` are edits and objects that stay until the user names them, `RemovalSkipped` says that without an
@@ -65,6 +65,11 @@ pub enum Event {
         node: String,
         #[serde(flatten, serialize_with = "released::reason")]
         reason: String,
+    },
+    StoppingPods {
+        node: String,
+        #[serde(flatten)]
+        progress: shutdown::Progress,
     },
     WebhooksSuspended {
         configuration: String,

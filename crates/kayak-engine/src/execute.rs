@@ -21,6 +21,7 @@ use kayak_core::paths::{
 use kayak_core::plan::{Check, Phase, PhaseId, Step, node_id, temporary_mirrors};
 use kayak_core::ports::API_PORT;
 use kayak_core::registry::REGISTRIES_DIR;
+use kayak_core::shutdown::StopMode;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
 
@@ -31,8 +32,8 @@ use crate::cluster::ClusterHandle;
 use crate::drain::{self, DrainError};
 use crate::driver::{DriverError, ExecIo, ExecOutput, FileContent, NodeFile};
 use crate::event::{Event, Listener};
-use crate::failure;
 use crate::remote::{self, RemoteError};
+use crate::{failure, shutdown};
 
 /// How many nodes are created or started at the same time: each needs the disk and a processor for a moment.
 const PARALLEL: usize = 4;
@@ -76,6 +77,7 @@ pub(crate) struct Executor<'a> {
     pub(crate) report: Listener<'a>,
     /// The timeout of each gate.
     pub(crate) timeout: Duration,
+    pub(crate) stop_mode: StopMode,
 }
 
 impl Executor<'_> {
@@ -151,7 +153,10 @@ impl Executor<'_> {
                 cluster.forget(name);
             }
             Step::UpdateJoined { node, from } => self.update_joined(node, from).await?,
-            Step::StopNode(name) => driver.stop(&cluster.node_id(name)).await?,
+            Step::StopNode(name) => {
+                shutdown::stop(driver.as_ref(), &[cluster.node_id(name)], self.stop_mode, self.report)
+                    .await?;
+            }
             Step::StartNode(name) => driver.start(&cluster.node_id(name)).await?,
             Step::PlaceTemporary(node) => self.place_temporary(node).await?,
             Step::Apply(ids) => self.apply(ids, false).await?,

@@ -33,6 +33,7 @@ pub mod roles;
 pub mod rollout;
 pub mod sandbox;
 pub mod settings;
+pub mod shutdown;
 pub mod status;
 pub mod stored;
 pub mod support;

@@ -15,6 +15,7 @@ use kayak_core::plan::{
     ContainerState, Desired, Fact, Misnamed, Named, NodeSeen, Observed, PhaseId, Plan, Step, Update,
     Violation, is_pruned, lint, plan,
 };
+use kayak_core::shutdown::StopMode;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::ClusterHandle;
@@ -42,6 +43,7 @@ pub struct Options<'a> {
     pub until: Option<PhaseId>,
     /// The timeout of each gate.
     pub timeout: Duration,
+    pub stop_mode: StopMode,
     /// A plan that was recorded earlier. It is only executed if nothing has changed since.
     pub recorded: Option<&'a Decision>,
     /// Builds the bundle if it is missing. Called before nodes are created from it.
@@ -99,14 +101,14 @@ pub async fn reconcile(
     options: &Options<'_>,
     report: Listener<'_>,
 ) -> Result<bool, ReconcileError> {
-    let Options { directory, issued, named, timeout, .. } = *options;
+    let Options { directory, issued, named, timeout, stop_mode, .. } = *options;
     let decision = decide(cluster, directory, issued, named).await?;
     if let Some(recorded) = options.recorded {
         decision.require_same(recorded)?;
     }
     report_exceptions(&decision, named, report);
     let needs_bundle = provide_images(cluster, &decision, options, report).await?;
-    let executor = Executor { cluster, directory, report, timeout };
+    let executor = Executor { cluster, directory, report, timeout, stop_mode };
     let (assets, others): (Vec<_>, Vec<_>) =
         decision.plan.phases.iter().partition(|it| it.id == PhaseId::Assets);
     for phase in assets {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use camino::Utf8PathBuf;
 use kayak_core::config::Counts;
 use kayak_core::plan::{Named, PhaseId};
+use kayak_core::shutdown::StopMode;
 
 // clap would show doc comments of these structs as help of the commands.
 
@@ -70,6 +71,21 @@ pub struct RunArgs {
     /// Continue in spite of these errors of `kayak preflight`
     #[arg(long, value_delimiter = ',', value_name = "NAME")]
     pub ignore_preflight: Vec<String>,
+}
+
+#[derive(clap::Args)]
+pub struct StopArgs {
+    /// Do not wait for pods: skip their preStop hooks and grace periods
+    ///
+    /// Otherwise applications get their grace periods, up to 2 minutes. DaemonSets follow, with up to 30 seconds.
+    #[arg(long)]
+    now: bool,
+}
+
+impl StopArgs {
+    pub fn mode(&self) -> StopMode {
+        if self.now { StopMode::Now } else { StopMode::Graceful }
+    }
 }
 
 /// Clocks overflow when the largest number of seconds is added.

@@ -50,8 +50,8 @@ enum Command {
     Upgrade(commands::upgrade::UpgradeArgs),
     /// Stop the cluster's nodes, and release all resources of the machine except their data
     ///
-    /// `kayak resume` starts them again.
-    Stop,
+    /// Pods end first, with their preStop hooks and grace periods. `kayak resume` starts everything again.
+    Stop(crate::args::StopArgs),
     Resume(commands::resume::ResumeArgs),
     Recover(commands::recover::RecoverArgs),
     Backup(commands::backup::BackupArgs),
@@ -156,7 +156,7 @@ impl Cli {
             Command::Up(args) => commands::up::run(cx, &args),
             Command::Plan(args) => commands::plan::run(cx, &args),
             Command::Upgrade(args) => commands::upgrade::run(cx, &args),
-            Command::Stop => commands::stop::run(cx),
+            Command::Stop(args) => commands::stop::run(cx, &args),
             Command::Resume(args) => commands::resume::run(cx, &args),
             Command::Recover(args) => commands::recover::run(cx, &args),
             Command::Backup(args) => commands::backup::run(cx, &args),

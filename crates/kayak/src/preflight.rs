@@ -6,7 +6,7 @@ use camino::Utf8PathBuf;
 use kayak_core::assets::CLUSTER_FILE;
 use kayak_core::cluster::Cluster;
 use kayak_core::plan::ContainerState;
-use kayak_core::preflight::{Finding, PATH_MISSING, Severity};
+use kayak_core::preflight::{DEVICE_MISSING, Finding, PATH_MISSING, Severity};
 use kayak_engine::driver::NodeId;
 use kayak_engine::preflight::is_root;
 use serde_json::json;
@@ -57,7 +57,7 @@ pub fn check(cx: &Context, cluster: &Cluster, ignored: &[String]) -> Result<(), 
         counts && finding.severity == Severity::Error && !ignored.iter().any(|name| *name == finding.name)
     };
     let mut found = inspect(cx, cluster)?;
-    found.retain(|finding| !running || finding.name == PATH_MISSING);
+    found.retain(|finding| !running || [PATH_MISSING, DEVICE_MISSING].contains(&finding.name.as_ref()));
     let (refused, mut reported): (Vec<_>, Vec<_>) = found.into_iter().partition(is_refused);
     reported.retain(|finding| finding.severity != Severity::Unknown);
     let place =

@@ -8,6 +8,7 @@ use camino::Utf8Path;
 use kayak_core::assets::CLUSTER_FILE;
 use kayak_core::cluster::Cluster;
 use kayak_core::plan::Named;
+use kayak_core::shutdown::StopMode;
 use kayak_engine::cluster::ClusterHandle;
 use kayak_engine::event::Event;
 use kayak_engine::reconcile::{Decision, Options, ReconcileError, reconcile};
@@ -26,6 +27,7 @@ use crate::{preflight, status_text};
 pub struct Session<'a> {
     cx: &'a Context,
     args: &'a RunArgs,
+    stop_mode: StopMode,
     _lock: Option<Lock>,
 }
 
@@ -45,7 +47,11 @@ impl<'a> Session<'a> {
                 check()
             })?,
         }
-        Ok(Self { cx, args, _lock: cx.lock(cluster.name())? })
+        Ok(Self { cx, args, stop_mode: StopMode::Graceful, _lock: cx.lock(cluster.name())? })
+    }
+
+    pub fn with_stop_mode(self, stop_mode: StopMode) -> Self {
+        Self { stop_mode, ..self }
     }
 
     /// Renders a configuration, and brings the cluster to it.
@@ -117,6 +123,7 @@ impl<'a> Session<'a> {
             named,
             until: args.until,
             timeout: args.timeout(),
+            stop_mode: self.stop_mode,
             recorded,
             build_bundle: &|| cx.build_bundle(&progress, kubernetes.as_deref(), &add_ons).map(drop),
         };

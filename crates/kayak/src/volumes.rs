@@ -1,7 +1,7 @@
 //! Tells the user about volumes that a command deletes, or that a restore lacks.
 
 use kayak_engine::cluster::ClusterHandle;
-use kayak_engine::driver::NodeId;
+use kayak_engine::driver::{Driver, NodeId, WrittenPath};
 use kayak_engine::volumes;
 
 use crate::context::{Context, block_on};
@@ -9,23 +9,22 @@ use crate::error::CommandError;
 use crate::report;
 use crate::status_text::megabytes;
 
-/// Prints the volumes of the chosen nodes. Damaged nodes can be removed too, so an error is only printed.
+/// Prints the volumes of the chosen nodes, and what else was written into them. Damaged nodes can be removed too, so an error is
+/// only printed.
 pub fn print_deleted(cx: &Context, cluster: &str, is_chosen: impl Fn(&String) -> bool) {
     if cx.machines().is_some() {
-        return report::note("this deletes all volumes on these nodes");
+        report::note("this deletes all volumes on these nodes");
     }
     let listed = block_on(async {
         let driver = cx.driver();
         for node in driver.nodes(cluster).await?.into_iter().filter(is_chosen) {
-            let spec = driver.spec(&NodeId::new(cluster, &node)).await?;
-            let Some(directory) = spec.and_then(|spec| volumes::directory(&*driver, &spec)) else { continue };
-            for (index, name) in volumes::names(&directory)?.iter().enumerate() {
-                if index == 0 {
-                    report::note(&format!("this deletes the volumes of `{node}` in {directory}:"));
-                }
-                let claim = name.strip_prefix("pvc-").and_then(|it| it.split_once('_'));
-                let claim = claim.map_or_else(|| name.clone(), |(_, claim)| claim.replace('_', "/"));
-                report::note(&format!("  {claim} ({})", megabytes(volumes::size(&directory.join(name))?)));
+            let node = NodeId::new(cluster, node);
+            if let Err(error) = print_node(driver.as_ref(), &node).await {
+                report::note(&format!(
+                    "this deletes all data of `{}`, which cannot be listed: {}",
+                    node.name,
+                    error.line()
+                ));
             }
         }
         Ok::<_, CommandError>(())
@@ -33,6 +32,27 @@ pub fn print_deleted(cx: &Context, cluster: &str, is_chosen: impl Fn(&String) ->
     if let Err(error) = listed {
         report::note(&format!("this deletes all volumes, which cannot be listed: {}", error.line()));
     }
+}
+
+async fn print_node(driver: &dyn Driver, node: &NodeId) -> Result<(), CommandError> {
+    if let Some(directory) = driver.spec(node).await?.and_then(|spec| volumes::directory(driver, &spec)) {
+        for (index, name) in volumes::names(&directory)?.iter().enumerate() {
+            if index == 0 {
+                report::note(&format!("this deletes the volumes of `{}` in {directory}:", node.name));
+            }
+            let claim = name.strip_prefix("pvc-").and_then(|it| it.split_once('_'));
+            let claim = claim.map_or_else(|| name.clone(), |(_, claim)| claim.replace('_', "/"));
+            report::note(&format!("  {claim} ({})", megabytes(volumes::size(&directory.join(name))?)));
+        }
+    }
+    for (index, WrittenPath { path, bytes }) in driver.written(node).await?.into_iter().enumerate() {
+        if index == 0 {
+            report::note(&format!("this deletes what pods and installers wrote into `{}`:", node.name));
+        }
+        // Pods choose the names, which may contain control characters.
+        report::note(&format!("  {} ({})", path.as_str().escape_debug(), megabytes(bytes)));
+    }
+    Ok(())
 }
 
 /// Gives claims that came back without their data an empty volume: their pods would never start.

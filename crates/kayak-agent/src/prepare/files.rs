@@ -23,6 +23,7 @@ const DIRECTORIES: &[&str] = &[
     MANIFEST_DIR,
     "/etc/cni",
     "/run/kayak",
+    "/run/lock",
     "/var/lib/kayak",
     "/var/lib/kubelet",
 ];

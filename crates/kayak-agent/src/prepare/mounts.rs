@@ -1,6 +1,8 @@
-//! Prepares mount propagation, writable kernel file systems, and the kernel's log.
+//! Prepares mount propagation, writable kernel file systems, and the usual devices.
 
+use std::fs::Permissions;
 use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use fs_err as fs;
@@ -21,17 +23,23 @@ pub(super) fn prepare() -> io::Result<()> {
             mount_remount(&mount.point, flags, "").map_err(failed_to(action))?;
         }
     }
-    create_kernel_log()
+    DEVICES.into_iter().try_for_each(create_device)
 }
 
-/// The kubelet reads the kernel's log to detect processes killed for lack of memory, and does not start without it.
-fn create_kernel_log() -> io::Result<()> {
-    let path = "/dev/kmsg";
-    if Path::new(path).exists() {
+/// Path, numbers and permissions of the devices that every machine has. The kubelet does not start without the kernel's log.
+/// Opening one of the others loads its module.
+const DEVICES: [(&str, [u32; 2], u32); 3] =
+    [("/dev/kmsg", [1, 11], 0o600), ("/dev/net/tun", [10, 200], 0o666), ("/dev/fuse", [10, 229], 0o666)];
+
+fn create_device((path, [major, minor], mode): (&str, [u32; 2], u32)) -> io::Result<()> {
+    let path = Path::new(path);
+    if path.exists() {
         return Ok(());
     }
-    let created = mknodat(CWD, path, FileType::CharacterDevice, Mode::from_raw_mode(0o600), makedev(1, 11));
-    created.map_err(failed_to(format!("create `{path}`")))
+    fs::create_dir_all(path.parent().unwrap_or(path))?;
+    let created = mknodat(CWD, path, FileType::CharacterDevice, Mode::empty(), makedev(major, minor));
+    created.map_err(failed_to(format!("create `{}`", path.display())))?;
+    fs::set_permissions(path, Permissions::from_mode(mode))
 }
 
 /// A line of `/proc/self/mountinfo`.

@@ -14,6 +14,7 @@ use kayak_core::names::{JOINED_CONFIG_MAP, NODES_CONFIG_MAP};
 use kayak_core::node::NodeConfig;
 use kayak_core::services::{
     Assignment, Endpoints, Facts, Host, Mode, Node, Service, approved_addresses, assign, publish_rules,
+    published_udp,
 };
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use tokio::time::{sleep, timeout};
@@ -121,7 +122,8 @@ async fn reconcile(
     // Not what the API has: a user may just have changed the port of a published Service to that of SSH.
     if !interfaces.is_empty() && (services.is_empty() || config.publishes_with_others || etcd.leads().await?)
     {
-        machine::apply(&publish_rules(&config.cluster, interfaces, &assigned, &facts.nodes)).await?;
+        let rules = publish_rules(&config.cluster, interfaces, &assigned, &facts.nodes);
+        machine::apply(&rules, published_udp(&assigned, &facts.nodes)).await?;
     }
     assigned.retain(|(service, assignment)| !service.has(assignment));
     // Services show the addresses of the leader's machine.

@@ -1,7 +1,7 @@
 //! The network of the machine, for `network.publish`. A controller enters its namespace.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd as _;
 
 use kayak_core::object::list;
@@ -12,7 +12,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::Value;
 use tokio::sync::oneshot;
 
-use super::Failure;
+use super::{Failure, conntrack};
 use crate::command;
 
 /// Returns the permanent addresses of the interfaces, and which ports of the Services are free there.
@@ -47,8 +47,13 @@ pub(crate) async fn enter<T: Send + 'static>(
     result.await.map_err(io::Error::other)?
 }
 
-pub(super) async fn apply(rules: &str) -> io::Result<()> {
-    run(&["nft", "--file", "-"], rules).await.map(drop)
+/// Replaces the rules. `udp` are the published UDP ports, with their targets.
+pub(super) async fn apply(rules: &str, udp: Vec<(SocketAddr, SocketAddr)>) -> io::Result<()> {
+    run(&["nft", "--file", "-"], rules).await?;
+    if udp.is_empty() {
+        return Ok(());
+    }
+    enter(move || conntrack::remove_stale(&udp)).await
 }
 
 async fn run(command: &[&str], input: &str) -> io::Result<String> {

@@ -2,6 +2,7 @@
 
 mod backoff;
 mod health_check;
+mod hold;
 mod log;
 mod output;
 mod pid_file;
@@ -79,6 +80,13 @@ pub(crate) async fn restart(unit: &str) -> io::Result<()> {
         Some((process, _)) => process.stop().await,
         None => Ok(()), // the supervisor is about to start it
     }
+}
+
+/// Stops a unit until the returned value is dropped.
+pub(crate) async fn hold(unit: &str) -> io::Result<hold::Hold> {
+    let hold = hold::Hold::take(UNITS_DIR.as_ref(), unit)?;
+    restart(unit).await?;
+    Ok(hold)
 }
 
 struct Supervised {

@@ -10,7 +10,6 @@ use kayak_core::node::{Unit, UnitStatus};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::Directories;
 use super::backoff::Backoff;
 use super::health_check::HealthCheck;
 use super::log::Log;
@@ -19,6 +18,7 @@ use super::pid_file::PidFile;
 use super::process::Process;
 use super::spec::{Change, Spec, SpecWatch, desired};
 use super::watchdog::Watchdog;
+use super::{Directories, hold};
 use crate::databases::Databases;
 use crate::status::StatusStore;
 use crate::{kubelet_state, starvation, tail};
@@ -59,6 +59,12 @@ impl Runner {
     pub(super) async fn run(mut self) {
         let mut backoff = Backoff::default();
         while let Some(unit) = desired(&mut self.desired) {
+            // `run_once` reports a directory that cannot be used.
+            if hold::is_held(&self.directories.runtime, &self.name).unwrap_or(false) {
+                self.report(Some("the node is stopping"));
+                let _elapsed_or_changed = timeout(hold::POLL, self.desired.changed()).await;
+                continue;
+            }
             self.report(Some("it is starting"));
             let started = Instant::now();
             let end = match self.run_once(&unit).await {

@@ -52,6 +52,7 @@ pub(super) fn static_pods() -> Rule<'static> {
         conditions: vec![is_a_node()],
         expression: format!(
             "object.metadata.?labels.orValue({{}}).all(name, name == 'app.kubernetes.io/managed-by' || \
+             (name == 'component' && object.metadata.labels[name] == '{ETCD}') || \
              (name == '{NAME}' && object.metadata.labels[name].matches('^({ETCD}$|{TEMPORARY_PREFIX}|{CHECKPOINT_PREFIX})')))"
         ),
         message: "'a static pod may not have labels that a Service could select'".into(),

@@ -54,7 +54,8 @@ pub fn members_file(cluster: &Cluster) -> String {
 /// Whether the API shows a member's pod as in its manifest.
 pub fn is_mirror_of(pod: &Value, manifest: &[u8]) -> bool {
     // What the API server does not complete or rewrite.
-    const COMPARED: [&str; 5] = [
+    const COMPARED: [&str; 6] = [
+        "/metadata/labels/component",
         "/metadata/annotations/kayak~1inputs",
         "/metadata/annotations/kayak~1spec",
         "/spec/containers/0/image",

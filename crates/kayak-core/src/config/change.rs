@@ -94,6 +94,8 @@ pub const EFFECTS: &[(&str, Effect)] = &[
     ("nodes[].taints[]", Effect::Rollout),
     ("nodes[].mounts[]", Effect::Restart),
     ("nodes[].devices", Effect::Restart),
+    ("nodes[].packages", Effect::Rollout),
+    ("nodes[].packageSources", Effect::Rollout),
     ("nodes[].memory", Effect::Restart),
     ("nodes[].mayControl", Effect::Rollout),
 ];

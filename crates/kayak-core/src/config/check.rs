@@ -240,7 +240,12 @@ fn nodes(config: &Config, problems: &mut Vec<Problem>) {
         // The numbers of nodes on several machines may have gaps.
         let may_exist = !config.machines.is_empty() && Role::of_node_name(&node.name).is_some();
         let may_join = config.join && node.is_of_joined() && is_dns_label(&node.name);
-        if may_join && !(node.mounts.is_empty() && node.devices.is_empty() && node.memory.is_none()) {
+        if may_join
+            && !(node.mounts.is_empty()
+                && node.devices.is_empty()
+                && node.packages.is_empty()
+                && node.memory.is_none())
+        {
             let message =
                 format!("`{}` would be a node that joins, which has only labels and taints here", node.name);
             refuse("name", message, "pass its other settings to `kayak join --config`".into());
@@ -268,6 +273,7 @@ fn nodes(config: &Config, problems: &mut Vec<Problem>) {
         taints(node, &path.field("taints"), problems);
         mounts(node, &path.field("mounts"), problems);
         devices(node, &path.field("devices"), problems);
+        packages(node, &path, problems);
     }
 }
 
@@ -349,6 +355,23 @@ fn devices(node: &NodeSettings, path: &Path, problems: &mut Vec<Problem>) {
         if !is_plain(device) || !device.starts_with("/dev/") {
             let message = format!("`{device}` is not the path of a device");
             problems.push(Problem::new(path.item(index), message, "such as /dev/dri/renderD128"));
+        }
+    }
+}
+
+fn packages(node: &NodeSettings, path: &Path, problems: &mut Vec<Problem>) {
+    let is_letter = |it: char| it.is_ascii_lowercase() || it.is_ascii_digit();
+    for (index, name) in node.packages.iter().enumerate() {
+        if !name.starts_with(is_letter) || !name.chars().all(|it| is_letter(it) || "+-.".contains(it)) {
+            let message = format!("`{name}` is not the name of a Debian package");
+            problems.push(Problem::new(path.field("packages").item(index), message, "such as cifs-utils"));
+        }
+    }
+    for (index, source) in node.package_sources.iter().enumerate() {
+        if !source.starts_with("deb ") || source.contains('\n') || source.split_whitespace().count() < 3 {
+            let message = format!("`{source}` is not a line of `sources.list`");
+            let hint = "such as `deb http://mirror.example.com/debian bookworm main`";
+            problems.push(Problem::new(path.field("packageSources").item(index), message, hint));
         }
     }
 }

@@ -27,10 +27,20 @@ pub struct NodeSettings {
     /// Directories and files of this machine to mount into the node. Pods use them as `hostPath` volumes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mounts: Vec<MountSettings>,
-    /// Devices of this machine to show in the node at the same path. Pods use them as `hostPath` volumes.
+    /// Devices of this machine to show in the node at the same path. Pods use them as `hostPath` volumes. The node
+    /// starts without a device that is unplugged, and gets it later.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(with = "Vec<String>", example = serde_json::json!(["/dev/dri"]))]
     pub devices: Vec<Utf8PathBuf>,
+    /// Debian packages to add to the node, such as helpers for mounting. The node downloads them. Their scripts and services do not
+    /// run.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(example = serde_json::json!(["cifs-utils"]))]
+    pub packages: Vec<String>,
+    /// Where `packages` come from, as lines of apt's `sources.list`. Default: deb.debian.org.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(example = serde_json::json!(["deb http://mirror.example.com/debian bookworm main"]))]
+    pub package_sources: Vec<String>,
     /// Memory limit for the node with all its pods. Default: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(example = "4Gi")]

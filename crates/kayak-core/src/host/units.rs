@@ -114,8 +114,6 @@ fn kubelet_config(cluster: &Cluster, node: &Node) -> String {
         "clusterDNS": cluster.dns_service_ips(),
         "clusterDomain": cluster.config.network.domain,
         "resolvConf": RESOLV_CONF,
-        // Components that wait for others restart within seconds, not minutes.
-        "crashLoopBackOff": { "maxContainerRestartPeriod": "5s" },
         // Deleting images frees little: those of the bundle are pinned. So allow fuller disks than the default.
         "evictionHard": {
             "memory.available": "100Mi",

@@ -28,6 +28,7 @@ use crate::plan::Fact;
 
 /// The name of findings about paths in the configuration that do not exist.
 pub const PATH_MISSING: &str = "path-missing";
+pub const DEVICE_MISSING: &str = "device-missing";
 /// The name of the finding that the cluster to be created runs on other machines.
 pub const CLUSTER_ALIVE: &str = "cluster-alive";
 
@@ -86,7 +87,17 @@ pub fn findings(cluster: &Cluster, machine: &Machine) -> Vec<Finding> {
 fn check_paths(cluster: &Cluster, machine: &Machine, found: &mut Findings) {
     for (path, field) in cluster.config.machine_paths() {
         let Some(fact) = machine.paths.get(path) else { continue };
-        if found.known(&format!("whether `{path}` exists"), fact) == Some(&false) {
+        if found.known(&format!("whether `{path}` exists"), fact) != Some(&false) {
+            continue;
+        }
+        if field.contains(".devices[") {
+            found.warning(
+                DEVICE_MISSING,
+                format!("`{field}: {path}` does not exist on this machine"),
+                "the node starts without it, and gets it when it is plugged in",
+                "plug it in, or check its name",
+            );
+        } else {
             found.error(
                 PATH_MISSING,
                 format!("`{field}: {path}` does not exist on this machine"),

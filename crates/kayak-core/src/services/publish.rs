@@ -17,13 +17,7 @@ pub fn publish_rules(
     services: &[(&Service, Assignment)],
     nodes: &[Node],
 ) -> String {
-    let mut rules = String::new();
-    for (service, assignment) in services {
-        let Some(node) = nodes.iter().find(|node| assignment.node() == Some(&node.name)) else { continue };
-        for &address in assignment.addresses() {
-            rules.extend(service.ports.iter().filter_map(|port| rule(service, address, port, node)));
-        }
-    }
+    let rules: String = forwards(services, nodes).into_iter().filter_map(rule).collect();
     let (table, interfaces) = (publish_table(cluster), interfaces.join("\", \""));
     format!(
         r#"table inet {table}
@@ -44,10 +38,37 @@ table inet {table} {{
     )
 }
 
-fn rule(service: &Service, address: IpAddr, port: &Port, node: &Node) -> Option<String> {
+/// Returns each published UDP port, and the node port that it leads to.
+pub fn published_udp(services: &[(&Service, Assignment)], nodes: &[Node]) -> Vec<(SocketAddr, SocketAddr)> {
+    let udp = forwards(services, nodes).into_iter().filter(|it| it.port.protocol == "udp");
+    udp.map(|it| (SocketAddr::new(it.address, it.port.number), it.to)).collect()
+}
+
+#[derive(Clone, Copy)]
+struct Forward<'a> {
+    service: &'a Service,
+    address: IpAddr,
+    port: &'a Port,
+    to: SocketAddr,
+}
+
+fn forwards<'a>(services: &[(&'a Service, Assignment)], nodes: &[Node]) -> Vec<Forward<'a>> {
+    let mut forwards = Vec::new();
+    for &(service, ref assignment) in services {
+        let Some(node) = nodes.iter().find(|node| assignment.node() == Some(&node.name)) else { continue };
+        for &address in assignment.addresses() {
+            let to = node.host.addresses.iter().find(|it| it.is_ipv4() == address.is_ipv4());
+            let forward = |port: &'a Port| {
+                Some(Forward { service, address, port, to: SocketAddr::new(*to?, port.on_nodes?) })
+            };
+            forwards.extend(service.ports.iter().filter_map(forward));
+        }
+    }
+    forwards
+}
+
+fn rule(Forward { service, address, port, to }: Forward<'_>) -> Option<String> {
     let family = if address.is_ipv4() { "ip" } else { "ip6" };
-    let to = *node.host.addresses.iter().find(|it| it.is_ipv4() == address.is_ipv4())?;
-    let to = SocketAddr::new(to, port.on_nodes?);
     // kube-proxy checks the sources at the Service's address only, not at node ports.
     let from = match &service.sources {
         None => String::new(),

@@ -94,6 +94,12 @@ pub(crate) const CHANGES: &[(&str, &str, &str)] = &[
     ("nodes[].labels", "", "nodes: [{ name: controller-0, labels: { disk: ssd } }]"),
     ("nodes[].taints[]", "", "nodes: [{ name: controller-0, taints: [{ key: quiet, effect: NoSchedule }] }]"),
     ("nodes[].mounts[]", "", "nodes: [{ name: controller-0, mounts: [{ host: /srv }] }]"),
+    ("nodes[].packages", "", "nodes: [{ name: controller-0, packages: [cifs-utils] }]"),
+    (
+        "nodes[].packageSources",
+        "nodes: [{ name: controller-0, packages: [cifs-utils] }]",
+        "nodes: [{ name: controller-0, packages: [cifs-utils], packageSources: ['deb http://192.0.2.7/debian stable main'] }]",
+    ),
     ("nodes[].devices", "", "nodes: [{ name: controller-0, devices: [/dev/fuse] }]"),
     ("nodes[].memory", "", "nodes: [{ name: controller-0, memory: 4Gi }]"),
     ("nodes[].mayControl", "workers: 1", "workers: 1\nnodes: [{ name: worker-0, mayControl: true }]"),

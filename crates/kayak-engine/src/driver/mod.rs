@@ -26,21 +26,24 @@ mod file;
 mod leftovers;
 pub mod local;
 pub mod machines;
+mod storage;
 
 pub(crate) use self::file::Base64;
 pub use self::file::{FileContent, NodeFile};
 pub use self::leftovers::{Comparison, Kind, Leftover, Thing};
+pub use self::storage::{MountReport, WrittenPath};
 
-/// The directories of a node that outlive its container.
+/// The directories of a node whose files a driver can read and write, also while the node is stopped.
 pub const PERSISTENT: [&str; 2] = ["/var", "/etc/kubernetes"];
 
 /// Creates and reaches node containers. Every method may be repeated, and completes what an interrupted call began.
 ///
 /// # What a node consists of
 ///
-/// - The root file system is [`NodeSpec::image`], pristine at each start. The running kayak lies in it as
-///   [`BINARY`]: it is both init and agent.
-/// - The directories [`PERSISTENT`] survive the container. `/run` and `/tmp` are empty at each start.
+/// - The root file system is [`NodeSpec::image`] with what the node has written. At each start the image's programs are
+///   reset, and the running kayak becomes [`BINARY`]: it is both init and agent.
+/// - The directories [`PERSISTENT`] are separate from it. `/run` and `/tmp` are empty at each start.
+/// - Later mounts of the machine propagate into [`NodeSpec::mounts`], and none of the node's propagate back.
 /// - [`NodeSpec::command`] is process 1. It runs as root with every capability and device that the machine can grant,
 ///   may write to `/proc/sys` and cgroups, and has no seccomp or AppArmor profile.
 /// - The host name is the node's name, and the addresses are those of [`NodeSpec::network`].
@@ -132,6 +135,12 @@ pub trait Driver: fmt::Debug + Send + Sync {
 
     /// Reads a file of a node's persistent directories.
     async fn get(&self, node: &NodeId, path: &Utf8Path) -> Result<Option<Vec<u8>>, DriverError>;
+
+    /// Lists what pods and installers have written into a node, except volumes. The node may be stopped.
+    async fn written(&self, node: &NodeId) -> Result<Vec<WrittenPath>, DriverError>;
+
+    /// Compares a node's mounts with its machine, and checks which of `paths` exist there.
+    async fn mounts(&self, node: &NodeId, paths: &[Utf8PathBuf]) -> Result<MountReport, DriverError>;
 
     /// Returns the last lines that process 1 wrote.
     async fn console(&self, node: &NodeId) -> Result<String, DriverError>;

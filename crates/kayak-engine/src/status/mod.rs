@@ -14,6 +14,7 @@ mod checks;
 mod dns;
 mod etcd;
 mod leases;
+mod mounts;
 mod network;
 mod nodes;
 mod pods;
@@ -159,6 +160,7 @@ pub async fn report(cluster: &ClusterHandle) -> Result<Report, AssetsError> {
     let mut answers = ask::all(cluster, objects).await;
     answers.seconds = start.elapsed().as_secs_f64();
     let mut report = Report::of(&cluster.assets.cluster, objects, &answers, OffsetDateTime::now_utc());
+    report.applications.warnings.extend(mounts::warnings(cluster, &answers).await);
     report.problems.extend(diagnose::lost_majority(cluster, &report).await);
     Ok(report)
 }

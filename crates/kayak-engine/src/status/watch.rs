@@ -58,6 +58,7 @@ struct Watched<'a> {
     cluster: &'a ClusterHandle,
     objects: Vec<Object>,
     answers: Answers,
+    mount_warnings: Vec<String>,
     /// The last report.
     reported: Report,
     updates: mpsc::Receiver<Update>,
@@ -90,11 +91,25 @@ impl<'a> Watched<'a> {
         ));
         let reported = Report::of(&cluster.assets.cluster, &objects, &answers, OffsetDateTime::now_utc());
         let certificates_due = start + CERTIFICATE_INTERVAL;
-        Self { cluster, objects, answers, reported, updates, runs, certificates_due, _tasks: tasks }
+        let mount_warnings = super::mounts::warnings(cluster, &answers).await;
+        Self {
+            cluster,
+            objects,
+            answers,
+            mount_warnings,
+            reported,
+            updates,
+            runs,
+            certificates_due,
+            _tasks: tasks,
+        }
     }
 
     fn report(&self) -> Report {
-        Report::of(&self.cluster.assets.cluster, &self.objects, &self.answers, OffsetDateTime::now_utc())
+        let mut report =
+            Report::of(&self.cluster.assets.cluster, &self.objects, &self.answers, OffsetDateTime::now_utc());
+        report.applications.warnings.extend(self.mount_warnings.iter().cloned());
+        report
     }
 
     /// Waits until the report has changed.
@@ -112,6 +127,7 @@ impl<'a> Watched<'a> {
             while let Ok(Some(update)) = timeout_at(end, self.updates.recv()).await {
                 self.apply(update);
             }
+            self.mount_warnings = super::mounts::warnings(self.cluster, &self.answers).await;
             self.runs.send_replace(self.answers.any_node_runs());
             if self.report().settled() != self.reported.settled() {
                 return Some(());

@@ -51,11 +51,16 @@ async fn node_lifecycle_leaves_nothing() {
         assert!(line.is_some_and(|line| line.contains(" shared:")), "{point} in\n{mounts}");
     }
 
-    machine.sh("one", "echo gone > /etc/file; echo gone > /run/file; echo kept > /var/file; mkdir /sys/fs/cgroup/*/inner").await;
+    machine.sh("one", "echo written > /etc/file; echo gone > /run/file; echo kept > /var/file; mkdir /sys/fs/cgroup/*/inner").await;
     machine.driver.stop(&one).await.unwrap();
     assert_eq!(machine.driver.state(&one).await.unwrap(), ContainerState::Stopped);
     machine.driver.start(&one).await.unwrap();
-    assert_eq!(machine.sh("one", "cat /etc/file /run/file 2>/dev/null; cat /var/file").await.1, "kept");
+    assert_eq!(
+        machine.sh("one", "cat /etc/file /run/file 2>/dev/null; cat /var/file").await.1,
+        "written\nkept"
+    );
+    let written = machine.driver.written(&one).await.unwrap();
+    assert_eq!(written.iter().map(|it| it.path.as_str()).collect::<Vec<_>>(), ["/etc/file", "/var/file"]);
     assert_eq!(machine.driver.get(&one, "/var/file".into()).await.unwrap().unwrap(), b"kept\n");
     assert_eq!(machine.driver.get(&one, "/var/absent".into()).await.unwrap(), None);
     assert!(machine.driver.get(&one, "/etc/passwd".into()).await.is_err());

@@ -13,8 +13,8 @@ use kayak_core::paths::{BINARY, BINARY_DIR};
 use kayak_core::plan::ContainerState;
 use kayak_core::preflight::Finding;
 use kayak_engine::driver::{
-    Cause, ClusterSpec, Comparison, Driver, DriverError, ExecIo, NetworkReport, NodeFile, NodeId, NodeSpec,
-    PERSISTENT,
+    Cause, ClusterSpec, Comparison, Driver, DriverError, ExecIo, MountReport, NetworkReport, NodeFile,
+    NodeId, NodeSpec, PERSISTENT, WrittenPath,
 };
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 
@@ -183,6 +183,8 @@ impl Driver for SimDriver {
             [BINARY, "agent-status", "--follow"] => {
                 self.follow_status(stdout).await.map_err(|e| fail(e.into()))
             }
+            // No pods of users are simulated.
+            [BINARY, "stop-pods"] => Ok(0),
             ["rm", "-f" | "-rf", paths @ ..] => Ok(self.remove_files(paths).await),
             // Whether etcd runs from its current manifest.
             ["sh", "-c", script] if script.starts_with("find") => {
@@ -214,6 +216,14 @@ impl Driver for SimDriver {
 
     async fn get(&self, _: &NodeId, path: &Utf8Path) -> Result<Option<Vec<u8>>, DriverError> {
         Ok(self.sim.world().node.as_ref().and_then(|node| node.read(path).map(<[u8]>::to_vec)))
+    }
+
+    async fn written(&self, _: &NodeId) -> Result<Vec<WrittenPath>, DriverError> {
+        Ok(Vec::new())
+    }
+
+    async fn mounts(&self, _: &NodeId, _: &[Utf8PathBuf]) -> Result<MountReport, DriverError> {
+        Ok(MountReport::default())
     }
 
     async fn console(&self, _: &NodeId) -> Result<String, DriverError> {

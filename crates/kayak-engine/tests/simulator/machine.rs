@@ -195,6 +195,7 @@ impl Machine {
     async fn up(&self, desired: &UpRequest) -> Result<bool, ReconcileError> {
         let (assets, issued) = self.render(desired);
         let options = Options {
+            stop_mode: kayak_core::shutdown::StopMode::Graceful,
             directory: &self.kept(),
             issued: &issued,
             named: &self.named(desired),

@@ -5,13 +5,14 @@ use kayak_core::assets::CLUSTER_FILE;
 use kayak_core::chain::chain;
 use kayak_core::paths::ACTING_FILE;
 use kayak_core::plan::{ContainerState, Fact};
+use kayak_core::shutdown::StopMode;
 use kayak_engine::cluster::ClusterHandle;
 use kayak_engine::driver::{Comparison, Leftover, NodeId};
 use kayak_engine::preflight::is_root;
-use kayak_engine::{asset_dir, remote};
+use kayak_engine::{asset_dir, remote, shutdown};
 use serde_json::json;
 
-use crate::args::ConfigArgs;
+use crate::args::{ConfigArgs, StopArgs};
 use crate::boot::remove_units;
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
@@ -20,7 +21,7 @@ use crate::session::confirm;
 
 /// Remove the cluster and everything it created on this machine
 ///
-/// Pods are killed. `kayak stop` before lets them end in their own time.
+/// Pods end first, with their preStop hooks and grace periods.
 ///
 /// Afterwards the machine is compared with its state before the first `kayak up`: processes, mounts, interfaces,
 /// addresses, network namespaces, nftables, control groups, routes, kernel settings, and the names of files in /etc, /usr,
@@ -44,6 +45,9 @@ pub struct DownArgs {
     /// `-` reads standard input.
     #[arg(short, long, value_name = "FILE", conflicts_with = "this_machine")]
     config: Option<Utf8PathBuf>,
+
+    #[command(flatten)]
+    stop: StopArgs,
 }
 
 pub fn run(cx: &Context, args: &DownArgs) -> Result<ExitCode, CommandError> {
@@ -82,7 +86,7 @@ pub fn run(cx: &Context, args: &DownArgs) -> Result<ExitCode, CommandError> {
     if machines.is_none() {
         remove_units(&cx.dirs, &name)?;
     }
-    let found = block_on(async { Ok(cx.driver().teardown(&name).await?) })?;
+    let found = block_on(teardown(cx, &name, args.stop.mode(), &progress))?;
     cx.dirs.remove_unused_cache()?;
     progress.finish();
     if cx.output == Output::Json {
@@ -131,6 +135,19 @@ fn find(cx: &Context, config: &Utf8Path) -> Result<String, CommandError> {
     // The cluster may have machines that the file no longer lists.
     cx.choose_again(&name)?;
     Ok(name)
+}
+
+async fn teardown(
+    cx: &Context,
+    cluster: &str,
+    mode: StopMode,
+    progress: &Progress,
+) -> Result<Comparison, CommandError> {
+    let driver = cx.driver();
+    let nodes: Vec<_> =
+        driver.nodes(cluster).await?.into_iter().map(|name| NodeId::new(cluster, name)).collect();
+    let report = |event| progress.event(&event);
+    Ok(shutdown::without_pods(driver.as_ref(), &nodes, mode, &report, driver.teardown(cluster)).await?)
 }
 
 /// Removes a user's copy of a cluster's keys and configuration. The cluster stays.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use kayak_agent::{
-    agent, etcd, init, inspect, instance, look, member, pods, probe, programs, sockets, status,
+    agent, etcd, init, inspect, instance, look, member, pods, probe, programs, sockets, status, stop_pods,
 };
 use kayak_core::duration::age;
 use kayak_core::paths::NODE_CONFIG;
@@ -61,6 +61,9 @@ pub enum InsideCommand {
         #[arg(long, default_value_t = 0, value_name = "N")]
         tail: usize,
     },
+    /// End the users' pods of this node, and keep the kubelet stopped until standard input ends
+    #[command(hide = true)]
+    StopPods,
     /// List the listening sockets of this node
     #[command(hide = true)]
     Sockets,
@@ -170,6 +173,10 @@ pub fn run(cx: &Context, command: InsideCommand) -> Result<ExitCode, CommandErro
         InsideCommand::Pods { tail } => {
             let rows = block_on(async { Ok(pods::list(tail).await?) })?;
             print(cx, &rows)?;
+        }
+        InsideCommand::StopPods => {
+            let report = |progress| report::data(&serde_json::json!(progress).to_string());
+            block_on(async { Ok(stop_pods::run(tokio::io::stdin(), report).await?) })?;
         }
         InsideCommand::Sockets => {
             let rows = block_on(async { Ok(sockets::list().await?) })?;

@@ -5,6 +5,7 @@ use std::sync::{Mutex, PoisonError};
 
 use camino::Utf8PathBuf;
 use futures::future::try_join_all;
+use kayak_core::shutdown::StopMode;
 use kayak_engine::dirs::Dirs;
 use kayak_engine::driver::local::{Paths, serve_network_daemon};
 use kayak_engine::driver::machines::{Host, Server};
@@ -53,7 +54,7 @@ pub fn run(cx: &Context, command: MachineCommand) -> Result<ExitCode, CommandErr
             })?;
         }
         // Without the lock: the machine shuts down in any case.
-        MachineCommand::Stop => drop(block_on(stop::stop(cx, &cluster))?),
+        MachineCommand::Stop => drop(block_on(stop::stop(cx, &cluster, StopMode::Graceful))?),
         MachineCommand::NetworkDaemon { state, run, cache } => {
             let paths = Paths { state, run, cache };
             let serve = serve_network_daemon(&paths, &cluster);

@@ -16,7 +16,7 @@ use kayak_engine::{asset_dir, keystore, members, remote, status, volumes};
 use serde_json::json;
 use time::OffsetDateTime;
 
-use crate::args::{ConfigArgs, RunArgs};
+use crate::args::{ConfigArgs, RunArgs, StopArgs};
 use crate::backup::{Opened, SourceArgs};
 use crate::configuration::{Configuration, Rendering};
 use crate::context::{Context, block_on};
@@ -54,6 +54,9 @@ pub struct RestoreArgs {
     /// Do not ask
     #[arg(short, long)]
     yes: bool,
+
+    #[command(flatten)]
+    stop: StopArgs,
 
     #[command(flatten)]
     run: RunArgs,
@@ -109,7 +112,7 @@ pub fn run(cx: &Context, args: &RestoreArgs) -> Result<ExitCode, CommandError> {
         Ok((rendering, named))
     })?;
     let cluster = rendering.assets.cluster.clone();
-    let code = session.bring_up(rendering, &named, None)?;
+    let code = session.with_stop_mode(args.stop.mode()).bring_up(rendering, &named, None)?;
     if args.run.until.is_none() {
         block_on(finish_volumes(cx, &cluster, &backup))?;
     }

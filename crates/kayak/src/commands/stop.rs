@@ -1,21 +1,21 @@
 use std::process::ExitCode;
 
-use futures::future::try_join_all;
 use kayak_core::plan::ContainerState;
-use kayak_engine::driver::{NodeId, reachable_nodes};
+use kayak_core::shutdown::StopMode;
+use kayak_engine::driver::reachable_nodes;
+use kayak_engine::shutdown;
 use serde_json::json;
 
+use crate::args::StopArgs;
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
 use crate::report::{self, Output, Progress};
 
-pub fn run(cx: &Context) -> Result<ExitCode, CommandError> {
+pub fn run(cx: &Context, args: &StopArgs) -> Result<ExitCode, CommandError> {
     cx.require_access()?;
     let name = cx.cluster_name()?;
     let _lock = cx.lock(&name)?;
-    let progress = Progress::new(cx.output);
-    let stopped = block_on(stop(cx, &name))?;
-    progress.finish();
+    let stopped = block_on(stop(cx, &name, args.mode()))?;
     cx.require_all_machines().map_err(|error| error.hint("the nodes of the other machines are stopped"))?;
     match cx.output {
         Output::Json => report::json(&json!({ "cluster": name, "stopped": stopped }))?,
@@ -29,15 +29,14 @@ pub fn run(cx: &Context) -> Result<ExitCode, CommandError> {
 }
 
 /// Stops all nodes, and returns those that ran.
-pub(super) async fn stop(cx: &Context, cluster: &str) -> Result<Vec<String>, CommandError> {
-    let driver = cx.driver();
-    let stop = async |(node, state): (NodeId, _)| {
-        // An interrupted start leaves remains of a node that does not run.
-        driver.stop(&node).await?;
-        Ok::<_, CommandError>((state == ContainerState::Running).then_some(node.name))
-    };
-    let stopped =
-        try_join_all(reachable_nodes(driver.as_ref(), cluster).await?.into_iter().map(stop)).await?;
+pub(super) async fn stop(cx: &Context, cluster: &str, mode: StopMode) -> Result<Vec<String>, CommandError> {
+    let (driver, progress) = (cx.driver(), Progress::new(cx.output));
+    let nodes = reachable_nodes(driver.as_ref(), cluster).await?;
+    // An interrupted start leaves remains of a node that does not run.
+    let all: Vec<_> = nodes.iter().map(|(node, _)| node.clone()).collect();
+    shutdown::stop(driver.as_ref(), &all, mode, &|event| progress.event(&event)).await?;
     driver.release(cluster).await?;
-    Ok(stopped.into_iter().flatten().collect())
+    progress.finish();
+    let ran = nodes.into_iter().filter(|(_, state)| *state == ContainerState::Running);
+    Ok(ran.map(|(node, _)| node.name).collect())
 }

@@ -10,6 +10,7 @@ use anstream::{eprintln, println};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use kayak_bundle::BuildEvent;
 use kayak_core::plan::PhaseId;
+use kayak_core::shutdown;
 use kayak_engine::event::Event;
 use owo_colors::OwoColorize as _;
 
@@ -78,7 +79,11 @@ impl Progress {
         // Remarks go to stderr, also with `--output json`.
         let is_remark = matches!(
             event,
-            Event::Stale { .. } | Event::Skipped { .. } | Event::RemovalSkipped | Event::Stopped { .. }
+            Event::Stale { .. }
+                | Event::Skipped { .. }
+                | Event::RemovalSkipped
+                | Event::Stopped { .. }
+                | Event::StoppingPods { .. }
         );
         if self.output == Output::Json && !is_remark {
             // Serializing an event cannot fail.
@@ -116,6 +121,7 @@ impl Progress {
                 self.line(&format!("  evicting {pod} from `{node}`, which loses {lost}"));
             }
             Event::Draining { node, reason } => self.waiting(&format!("node `{node}` is drained"), reason),
+            Event::StoppingPods { node, progress } => self.stopping_pods(node, progress),
             Event::WebhooksSuspended { configuration } => self.line(&format!(
                 "  the webhooks of `{configuration}` are ignored until their server runs: they blocked the control plane"
             )),
@@ -134,6 +140,20 @@ impl Progress {
                     self.done("prepare the images, once for all nodes", *seconds);
                 }
             }
+        }
+    }
+
+    /// Prints lines, not only the spinner: at a shutdown they are in the journal.
+    fn stopping_pods(&self, node: &str, progress: &shutdown::Progress) {
+        match progress {
+            shutdown::Progress::Waiting { pods, seconds } => {
+                let pods = pods.join(", ");
+                self.line(&format!("  waiting up to {seconds} s for pods of `{node}` to end: {pods}"));
+                self.now(&format!("waiting for {pods}"));
+            }
+            shutdown::Progress::Remaining { pods } => self.now(&format!("waiting for {}", pods.join(", "))),
+            shutdown::Progress::Warning { message } => self.line(&format!("  node `{node}`: {message}")),
+            shutdown::Progress::Done => {}
         }
     }
 

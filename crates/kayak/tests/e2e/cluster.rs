@@ -287,12 +287,12 @@ impl Drop for Cluster {
             return;
         }
         if !thread::panicking() {
-            self.kayak(&["down", "--yes"]);
+            self.kayak(&["down", "--yes", "--now"]);
             return;
         }
         self.print_diagnostics();
         // A node that controls another machine's cluster must be stopped first. A second panic would abort the tests.
-        for arguments in [&["stop"][..], &["down", "--yes"]] {
+        for arguments in [&["stop", "--now"][..], &["down", "--yes", "--now"]] {
             let _ = self.command(arguments).output();
         }
     }

@@ -35,7 +35,7 @@ pub fn remove_all() {
             command
         };
         // A node that controls another machine's cluster must be stopped first. Usually nothing runs.
-        let _ = command(&["stop"]).output().unwrap();
-        succeed(&mut command(&["down", "--yes"]));
+        let _ = command(&["stop", "--now"]).output().unwrap();
+        succeed(&mut command(&["down", "--yes", "--now"]));
     }
 }

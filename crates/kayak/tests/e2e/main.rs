@@ -24,6 +24,7 @@ mod drill;
 mod edited_assets;
 mod edits;
 mod firewall;
+mod home_server;
 mod host_network;
 mod image;
 mod interrupted_runs;
@@ -137,6 +138,7 @@ const ONE_NODE: Scenarios<stage::OnCluster> = scenarios![
 const OWN_CLUSTER: Scenarios<fn()> = scenarios![
     joining::machine_joins_becomes_controller_and_is_removed,
     backup::cluster_returns_to_its_backup,
+    home_server::node_is_a_machine_for_applications_and_loses_no_data,
     recovery::recover_restores_deleted_control_plane,
     host_network::only_the_configured_interface_reaches_the_cluster,
     firewall::bridged_cluster_passes_firewalls_and_their_reloads,

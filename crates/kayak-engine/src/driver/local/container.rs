@@ -15,27 +15,46 @@ use super::oci;
 /// The path in the node image. The program is static, and runs on this machine too.
 const RUNC: &str = "usr/local/bin/runc";
 
-/// Mounts an overlay, and runs a program. Arguments: mount options, mount point, command line.
+/// Mounts an overlay, and runs a program. Arguments: mount options, mount point, source and target of each bind mount, `--`,
+/// command line.
 ///
 /// This runs in a new mount namespace: the kernel unmounts the overlay when the last process in it exits, even if kayak
-/// was killed. The namespace is private, so that shared mounts of the container do not appear on this machine.
-const MOUNT_AND_RUN: &str = r#"mount -t overlay kayak -o "$1" "$2" && shift 2 && exec "$@""#;
+/// was killed. Its mounts are slaves: this machine's later mounts appear in the container, but not the other way round.
+const MOUNT_AND_RUN: &str = r#"set -e; mount -t overlay kayak -o "$1" "$2"; shift 2
+until [ "$1" = -- ]; do mount --bind "$1" "$2"; shift 2; done; shift; exec "$@""#;
+/// The kernel allows another image below an existing layer only without these features.
+const FEATURES: &str = "index=off,metacopy=off,redirect_dir=off,xino=off";
 
-/// A root file system: an image, and a writable layer that is emptied on each start.
+/// A root file system: an image, and a writable layer.
 #[derive(Debug, Clone)]
 pub(crate) struct Overlay {
     image: Utf8PathBuf,
     scratch: Utf8PathBuf,
+    /// Source and target of bind mounts that runc needs, too.
+    staged: Vec<(Utf8PathBuf, Utf8PathBuf)>,
 }
 
 impl Overlay {
     /// `scratch` is the directory for the writable layer and the mount point.
     pub(crate) fn new(image: Utf8PathBuf, scratch: Utf8PathBuf) -> Self {
-        Self { image, scratch }
+        Self { image, scratch, staged: Vec::new() }
     }
 
+    pub(crate) fn with_staged(self, staged: Vec<(Utf8PathBuf, Utf8PathBuf)>) -> Self {
+        Self { staged, ..self }
+    }
+
+    /// As [`Self::prepare`], and empties the writable layer.
     pub(crate) fn reset(&self) -> Result<(), LocalError> {
-        [self.upper(), self.work(), self.root()].iter().try_for_each(|path| disk::empty_directory(path))
+        disk::remove(&self.upper())?;
+        self.prepare()
+    }
+
+    /// Creates the directories for mounting.
+    pub(crate) fn prepare(&self) -> Result<(), LocalError> {
+        disk::create_directory(&self.upper(), 0o755)?;
+        self.staged.iter().try_for_each(|(_, target)| disk::create_directory(target, 0o755))?;
+        [self.work(), self.root()].iter().try_for_each(|path| disk::empty_directory(path))
     }
 
     /// The writable layer.
@@ -54,10 +73,12 @@ impl Overlay {
 
     /// Returns a command that mounts the overlay, and runs the program.
     fn command(&self, program: &Utf8Path) -> Command {
-        let options = format!("lowerdir={},upperdir={},workdir={}", self.image, self.upper(), self.work());
+        let options =
+            format!("lowerdir={},upperdir={},workdir={},{FEATURES}", self.image, self.upper(), self.work());
         let mut command = command::of_machine("unshare");
-        command.args(["--mount", "--propagation", "private", "sh", "-c", MOUNT_AND_RUN, "sh"]);
-        command.args([options.as_str(), self.root().as_str()]).arg(program);
+        command.args(["--mount", "--propagation", "slave", "sh", "-c", MOUNT_AND_RUN, "sh"]);
+        command.args([options.as_str(), self.root().as_str()]);
+        command.args(self.staged.iter().flat_map(|(source, target)| [source, target])).arg("--").arg(program);
         command
     }
 }

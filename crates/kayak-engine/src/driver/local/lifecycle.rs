@@ -15,10 +15,12 @@ use super::cgroup::{Hierarchies, Process};
 use super::container::{Overlay, Runc};
 use super::error::LocalError;
 use super::inventory::Inventory;
+use super::layer::Layer;
+use super::mounts::Mounts;
 use super::network::{self, HostResources, Tools, daemon, forwarding};
 use super::settings::Settings;
 use super::{Local, Paths, disk, image, oci, orphan, paths};
-use crate::driver::{ClusterSpec, NodeId, NodeNetwork, NodeSpec, PERSISTENT};
+use crate::driver::{ClusterSpec, NodeId, NodeNetwork, NodeSpec, PERSISTENT, WrittenPath};
 
 /// How long a node may take to stop after SIGTERM: a little longer than its init waits for its processes.
 const STOP: Duration = Duration::from_secs(15);
@@ -191,31 +193,46 @@ impl Local {
     async fn launch(&self, cluster: &ClusterSpec, record: &NodeRecord) -> Result<(), LocalError> {
         let spec = &record.spec;
         let node = &spec.id;
-        let image = self.paths.roots(&node.cluster).join(&record.root);
-        let overlay = Overlay::new(image, self.paths.node(node).join("root"));
-        overlay.reset()?;
-        let programs = overlay.upper().join("usr/bin");
-        disk::create_directory(&programs, 0o755)?;
-        let program = programs.join("kayak");
-        // Not a hard link: root in the node could modify this machine's kayak.
-        fs_err::copy(&self.kayak, &program)?;
+        let bundle = self.paths.node_run(node);
+        let mounts = Mounts::of(&spec.mounts, &disk::mounted()?, &bundle.join("staged"));
+        let (overlay, layer) = self.root_file_system(record);
+        let overlay = overlay.with_staged(mounts.staged.clone());
+        overlay.prepare()?;
+        layer.reset(&self.kayak)?;
+        spec.mounts.iter().try_for_each(|mount| layer.remove_mount_point(&mount.node))?;
 
         let console = OpenOptions::new().create(true).append(true).open(self.paths.console(node))?;
         let runc = self.runc(&node.cluster)?;
-        let config = self.config(spec, &overlay)?;
-        let bundle = self.paths.node_run(node);
+        let config = self.config(spec, &overlay, mounts)?;
         let pid = runc.create(&node.name, &bundle, &overlay, &config, console.into_file()).await?;
         let tools = self.tools(&node.cluster)?.ok_or_else(|| self.no_tools())?;
         tools.connect_node(cluster, spec, pid).await?;
         Ok(runc.start(&node.name).await?)
     }
 
-    fn config(&self, spec: &NodeSpec, overlay: &Overlay) -> Result<serde_json::Value, LocalError> {
+    fn root_file_system(&self, record: &NodeRecord) -> (Overlay, Layer) {
+        let node = &record.spec.id;
+        let image = self.paths.roots(&node.cluster).join(&record.root);
+        let overlay = Overlay::new(image.clone(), self.paths.node(node).join("root"));
+        let layer = Layer { image, upper: overlay.upper(), var: self.paths.persistent(node, "/var".into()) };
+        (overlay, layer)
+    }
+
+    pub(super) fn written_in(&self, node: &NodeId) -> Result<Vec<WrittenPath>, LocalError> {
+        paths::check_node(node)?;
+        let record: Option<NodeRecord> = image::recorded(&self.paths.node_record(node))?;
+        record.map_or(Ok(Vec::new()), |record| self.root_file_system(&record).1.written())
+    }
+
+    fn config(
+        &self,
+        spec: &NodeSpec,
+        overlay: &Overlay,
+        mounts: Mounts,
+    ) -> Result<serde_json::Value, LocalError> {
         let persistent = PERSISTENT.map(|path| {
             (self.paths.persistent(&spec.id, path.as_ref()).into_string(), path.to_owned(), true)
         });
-        let extra = spec.mounts.iter();
-        let extra = extra.map(|mount| (mount.host.to_string(), mount.node.to_string(), mount.writable));
         let volumes = spec.volumes().map(|path| (path.into_string(), VOLUMES_DIR.to_owned(), true));
         let network = spec
             .publishes
@@ -224,10 +241,11 @@ impl Local {
             root: &overlay.root(),
             host_name: &spec.id.name,
             command: &spec.command,
+            env: &mounts.env,
             cgroup: &paths::cgroup(&spec.id),
             own_network: matches!(spec.network, NodeNetwork::Bridge { .. }),
             memory_limit: spec.memory_limit,
-            binds: persistent.into_iter().chain(volumes).chain(network).chain(extra).collect(),
+            binds: persistent.into_iter().chain(volumes).chain(network).chain(mounts.binds).collect(),
         };
         Ok(oci::config(&container, &oci::Host::look()?))
     }

@@ -14,7 +14,9 @@ mod exec;
 mod files;
 pub(crate) mod image;
 mod inventory;
+mod layer;
 pub(crate) mod lifecycle;
+mod mounts;
 pub(crate) mod network;
 pub(crate) mod oci;
 mod orphan;
@@ -46,8 +48,8 @@ pub use self::network::daemon::serve as serve_network_daemon;
 pub use self::paths::Paths;
 use self::store::Store;
 use super::{
-    Cause, ClusterSpec, Comparison, Driver, DriverError, ExecIo, NetworkReport, NodeFile, NodeId, NodeSpec,
-    PERSISTENT, failed,
+    Cause, ClusterSpec, Comparison, Driver, DriverError, ExecIo, MountReport, NetworkReport, NodeFile,
+    NodeId, NodeSpec, PERSISTENT, WrittenPath, failed,
 };
 use crate::dirs::Dirs;
 use crate::machine;
@@ -293,6 +295,14 @@ impl Driver for Local {
     async fn get(&self, node: &NodeId, path: &Utf8Path) -> Result<Option<Vec<u8>>, DriverError> {
         let operation = || format!("read `{path}` in node");
         self.get_file(node, path).map_err(|error| failed(&operation(), &node.name)(error))
+    }
+
+    async fn written(&self, node: &NodeId) -> Result<Vec<WrittenPath>, DriverError> {
+        self.written_in(node).map_err(failed("list the files of node", &node.name))
+    }
+
+    async fn mounts(&self, node: &NodeId, paths: &[Utf8PathBuf]) -> Result<MountReport, DriverError> {
+        self.report_mounts(node, paths).await.map_err(failed("inspect the mounts of node", &node.name))
     }
 
     async fn console(&self, node: &NodeId) -> Result<String, DriverError> {

@@ -75,6 +75,8 @@ pub(crate) struct Container<'a> {
     pub(crate) root: &'a Utf8Path,
     pub(crate) host_name: &'a str,
     pub(crate) command: &'a [String],
+    /// Variables besides `PATH` and `HOME`, as `NAME=VALUE`.
+    pub(crate) env: &'a [String],
     /// Relative to the root of every hierarchy.
     pub(crate) cgroup: &'a str,
     /// Whether the container gets a network namespace.
@@ -88,6 +90,7 @@ pub(crate) struct Container<'a> {
 pub(crate) fn config(container: &Container<'_>, host: &Host) -> Value {
     let capabilities = &host.capabilities;
     let namespaces = NAMESPACES.into_iter().chain(container.own_network.then_some("network"));
+    let env = [&[format!("PATH={PATH}"), "HOME=/root".into()], container.env].concat();
     json!({
         "ociVersion": "1.2.0",
         "hostname": container.host_name,
@@ -97,7 +100,7 @@ pub(crate) fn config(container: &Container<'_>, host: &Host) -> Value {
             "user": { "uid": 0, "gid": 0 },
             "cwd": "/",
             "args": container.command,
-            "env": [format!("PATH={PATH}"), "HOME=/root"],
+            "env": env,
             "capabilities": {
                 "bounding": capabilities,
                 "effective": capabilities,
@@ -180,6 +183,7 @@ mod tests {
             root: "/run/kayak/home/nodes/one/root".into(),
             host_name: "one",
             command: &["/usr/bin/kayak".into(), "init".into()],
+            env: &[],
             cgroup: "kayak/home/one",
             own_network: true,
             memory_limit: Some(2 << 30),

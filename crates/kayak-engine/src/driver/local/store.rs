@@ -279,6 +279,7 @@ impl Import {
             root: &overlay.root(),
             host_name: "store",
             command: &program,
+            env: &[],
             cgroup: &self.cgroup,
             own_network: true,
             memory_limit: None,

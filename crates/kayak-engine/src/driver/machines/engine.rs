@@ -22,10 +22,9 @@ const CAPABILITIES: &str = "DAC_READ_SEARCH LINUX_IMMUTABLE NET_BROADCAST NET_AD
 /// It protects the control plane from the OOM killer, but such engines lack it.
 const OPTIONAL_CAPABILITY: &str = "--cap-add=SYS_RESOURCE";
 
-const OPTIONS: [&str; 10] = [
+const OPTIONS: [&str; 9] = [
     // Podman's default of 2048 would count the threads of all nodes and pods.
     "--pids-limit=-1",
-    "--stop-timeout=60",
     "--cgroupns=private",
     "--security-opt=seccomp=unconfined",
     "--security-opt=apparmor=unconfined",
@@ -144,7 +143,10 @@ impl Container<'_> {
         let mut run = self.command(&["run", "--detach", "--name", &name]);
         // Before Podman 5.8, its service ignores containers with `unless-stopped`.
         run.arg(if self.is_podman() { "--restart=always" } else { "--restart=unless-stopped" });
-        run.args(OPTIONS).args(more).args(options);
+        run.args(OPTIONS)
+            .arg(format!("--stop-timeout={}", kayak_core::boot::STOP_SECONDS))
+            .args(more)
+            .args(options);
         run.args(CAPABILITIES.split(' ').map(|capability| format!("--cap-add={capability}")));
         run.args([
             format!("--label={OPTIONS_LABEL}={}", digest(options)),

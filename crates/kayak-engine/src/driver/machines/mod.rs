@@ -386,6 +386,14 @@ impl Driver for Machines {
         Ok(found.map(|found| found.0))
     }
 
+    async fn written(&self, node: &NodeId) -> Result<Vec<super::WrittenPath>, DriverError> {
+        self.ask_or("list the files of node", node, Request::Written(node.clone()), Vec::new()).await
+    }
+
+    async fn mounts(&self, node: &NodeId, paths: &[Utf8PathBuf]) -> Result<super::MountReport, DriverError> {
+        self.ask("inspect the mounts of node", node, Request::Mounts(node.clone(), paths.to_vec())).await
+    }
+
     async fn console(&self, node: &NodeId) -> Result<String, DriverError> {
         self.ask("read the console of node", node, Request::Console(node.clone())).await
     }

@@ -53,6 +53,8 @@ pub(super) enum Request {
     Exec(NodeId, Vec<String>),
     Put(NodeId, Vec<NodeFile>),
     Get(NodeId, Utf8PathBuf),
+    Written(NodeId),
+    Mounts(NodeId, Vec<Utf8PathBuf>),
     Console(NodeId),
     /// After the reply, the stream is a TCP connection to a node of the machine, without frames.
     Connect(NodeId, SocketAddr),

@@ -158,6 +158,8 @@ impl<H: Host> Server<H> {
                 json(put?)
             }
             Request::Get(node, path) => json(driver.get(&node, &path).await?.map(Base64)),
+            Request::Written(node) => json(driver.written(&node).await?),
+            Request::Mounts(node, paths) => json(driver.mounts(&node, &paths).await?),
             Request::Console(node) => json(driver.console(&node).await?),
             Request::Connect(node, address) => {
                 json(self.connect(&node, address).await.map(|it| *connection = Some(it))?)

@@ -8,13 +8,13 @@ use camino::Utf8PathBuf;
 use clap::Args;
 use kayak_core::cluster::Role;
 use kayak_core::plan::{Observed, Plan, Step, Violation, lint};
-use kayak_engine::asset_dir;
 use kayak_engine::cluster::ClusterHandle;
+use kayak_engine::{asset_dir, shutdown};
 
-use crate::args::RunArgs;
+use crate::args::{RunArgs, StopArgs};
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::report::{self, Output};
+use crate::report::{self, Output, Progress};
 use crate::session::Session;
 
 #[derive(Args)]
@@ -30,6 +30,9 @@ pub struct RebootArgs {
     /// All nodes, workers first; continues an interrupted run
     #[arg(long)]
     all: bool,
+
+    #[command(flatten)]
+    stop: StopArgs,
 
     #[command(flatten)]
     run: RunArgs,
@@ -53,7 +56,12 @@ pub fn run(cx: &Context, args: &RebootArgs) -> Result<ExitCode, CommandError> {
         report::note(&format!("restarting node `{node}`"));
         let (cluster, observed) = look(cx, &name)?;
         check_quorum(&node, &observed)?;
-        block_on(async { Ok(cluster.driver.stop(&cluster.node_id(&node)).await?) })?;
+        let (progress, stopped) = (Progress::new(cx.output), [cluster.node_id(&node)]);
+        let report = |event| progress.event(&event);
+        block_on(async {
+            Ok(shutdown::stop(cluster.driver.as_ref(), &stopped, args.stop.mode(), &report).await?)
+        })?;
+        progress.finish();
         session.resume(&name)?;
         nodes.remove(0);
         queue.write(&nodes)?;
