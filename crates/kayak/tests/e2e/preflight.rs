@@ -13,11 +13,12 @@ use crate::cluster::{Cluster, empty_directory, expect, kayak, scratch};
 use crate::inventory;
 
 /// Runs a command in namespaces where a route occupies the pods' range, and the state directory `$1` is a tmpfs with a key
-/// from tomorrow. Then lists the files in `$1`.
+/// from tomorrow. `nsenter` is hidden, since kayak also looks outside of `PATH`. Then lists the files in `$1`.
 const BAD_MACHINE: &str = r#"
     busybox ip link set lo up && busybox ip route add 10.207.4.0/24 dev lo || exit 99
     mount -t tmpfs none "$1" && mkdir -p "$1/e2e-bad/assets/tls" || exit 99
     touch -d "$2" "$1/e2e-bad/assets/tls/some.key" || exit 99
+    mount --bind /dev/null "$(command -v nsenter)" || exit 99
     state=$1 programs=$3; shift 3
     PATH=$programs "$@"
     code=$?
