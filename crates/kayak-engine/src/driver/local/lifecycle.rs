@@ -66,11 +66,17 @@ impl Local {
         Settings::inotify(&self.paths.run).apply(&cluster.spec.name)
     }
 
+    /// Replaces the network daemon and the rules by those of this kayak.
+    pub(super) async fn update_network(&self, cluster: &str) -> Result<(), LocalError> {
+        let _shared = self.shared.lock().await;
+        let record = image::recorded(&self.paths.cluster_record(cluster))?;
+        self.connect(&record.ok_or_else(|| LocalError::NotPrepared(cluster.into()))?).await
+    }
+
     /// Checks whether the network was created for this specification, and has no fault that creating it again would repair.
     pub(super) async fn is_cluster_guarded(&self, cluster: &ClusterSpec) -> Result<bool, LocalError> {
-        let has_daemon = |program| daemon::is_current(&self.paths, program, cluster);
         if self.cluster_spec(&cluster.name)?.as_ref() != Some(cluster)
-            || !self.daemon.as_ref().map_or(Ok(true), has_daemon)?
+            || (self.daemon.is_some() && !daemon::serves(&self.paths, cluster)?)
         {
             return Ok(false);
         }

@@ -42,6 +42,7 @@ impl Local {
         if code != 0 {
             return Err(command::tail(&stderr).into());
         }
+        self.update_network(&id.cluster).await?;
         Ok(image::record(&path, &NodeRecord { spec: spec.clone(), root })?)
     }
 }

@@ -29,6 +29,8 @@ struct Record {
     pid: u32,
     /// See [`spec_hash`].
     spec_hash: String,
+    /// The digest of its program.
+    program: String,
 }
 
 /// The kayak that becomes the daemon.
@@ -52,10 +54,9 @@ impl Program {
     }
 }
 
-/// A daemon is replaced when its program, its cluster's network or the network namespace is another one.
-fn spec_hash(kayak: &Program, cluster: &ClusterSpec) -> Result<String, LocalError> {
+fn spec_hash(cluster: &ClusterSpec) -> Result<String, LocalError> {
     let namespace = fs_err::metadata("/proc/self/ns/net")?.ino();
-    Ok(digest(format!("{} {namespace} {cluster:?}", kayak.digest()?).as_bytes()))
+    Ok(digest(format!("{namespace} {cluster:?}").as_bytes()))
 }
 
 fn record_file(paths: &Paths, cluster: &str) -> Utf8PathBuf {
@@ -71,9 +72,15 @@ pub(super) fn runs(paths: &Paths, cluster: &str) -> Result<bool, LocalError> {
     Ok(running(paths, cluster)?.is_some())
 }
 
-pub(crate) fn is_current(paths: &Paths, kayak: &Program, cluster: &ClusterSpec) -> Result<bool, LocalError> {
+/// Whether a daemon runs for this specification, in this network namespace. It may be another kayak: `resume` keeps programs.
+pub(crate) fn serves(paths: &Paths, cluster: &ClusterSpec) -> Result<bool, LocalError> {
     let Some(record) = running(paths, &cluster.name)? else { return Ok(false) };
-    Ok(record.spec_hash == spec_hash(kayak, cluster)?)
+    Ok(record.spec_hash == spec_hash(cluster)?)
+}
+
+pub(super) fn is_current(paths: &Paths, kayak: &Program, cluster: &ClusterSpec) -> Result<bool, LocalError> {
+    let Some(record) = running(paths, &cluster.name)? else { return Ok(false) };
+    Ok(record.spec_hash == spec_hash(cluster)? && record.program == kayak.digest()?)
 }
 
 pub(super) async fn stop(cluster: &str) -> Result<(), LocalError> {
@@ -102,7 +109,8 @@ pub(super) async fn start(paths: &Paths, kayak: &Program, cluster: &ClusterSpec)
         return Err(failed(ErrorKind::BrokenPipe.into()).into());
     };
     Hierarchies::find()?.enter(&paths::daemon_cgroup(name), pid)?;
-    image::record(&record_file(paths, name), &Record { pid, spec_hash: spec_hash(kayak, cluster)? })?;
+    let record = Record { pid, spec_hash: spec_hash(cluster)?, program: kayak.digest()?.into() };
+    image::record(&record_file(paths, name), &record)?;
     // Until this byte, the daemon ends with kayak: nothing would find it outside of its control group.
     if stdin.write_all(b"\n").await.is_ok() && stdout.read_u8().await.is_ok() {
         return Ok(());
