@@ -1,7 +1,7 @@
 //! Frees the leases of leaders that died on this node.
 //!
 //! A controller manager or scheduler that shuts down releases its lease. After a power loss, the next leader would wait
-//! for 15 s, in which pods get no addresses and Services no endpoints. The agent knows which instances still run.
+//! until the lease expires; meanwhile pods get no addresses and Services no endpoints. The agent knows which instances still run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,6 +19,8 @@ use crate::runtime::{self, RuntimeError};
 use crate::status::StatusStore;
 
 const RETRY: Duration = Duration::from_secs(1);
+/// Kubernetes' default duration of a lease. Leases of a single controller last longer.
+const USUAL_DURATION: Duration = Duration::from_secs(15);
 
 type Frontends = BTreeMap<String, Vec<InstanceStatus>>;
 
@@ -38,17 +40,23 @@ enum LeasesError {
 
 /// Checks the leases whenever an API server becomes ready, and whenever an instance starts or ends.
 pub(crate) async fn run(kubeconfig: String, node: String, status_store: StatusStore) {
-    let mut checked = None;
+    let (mut checked, mut uncontested) = (None, Vec::new());
     loop {
         let is_due = |frontends: &Frontends| api_is_ready(frontends) && checked != Some(instances(frontends));
-        let frontends = status_store.wait(|status| is_due(&status.frontends)).await.frontends;
-        match free_dead(&kubeconfig, &node).await {
-            Ok(()) => checked = Some(instances(&frontends)),
-            // Usual at the start: the RBAC rules may not exist yet.
-            Err(error) => {
-                tracing::debug!("leases of dead holders expire by themselves: {}", chain(&error));
-                tokio::time::sleep(RETRY).await;
+        let result = tokio::select! {
+            status = status_store.wait(|status| is_due(&status.frontends)) => {
+                free_dead(&kubeconfig, &node).await.map(|held| {
+                    (checked, uncontested) = (Some(instances(&status.frontends)), held);
+                })
             }
+            () = tokio::time::sleep(USUAL_DURATION), if !uncontested.is_empty() => {
+                free_unless_renewed(&kubeconfig, &uncontested).await.map(|()| uncontested.clear())
+            }
+        };
+        // Usual at the start: the RBAC rules may not exist yet.
+        if let Err(error) = result {
+            tracing::debug!("leases of dead holders expire by themselves: {}", chain(&error));
+            tokio::time::sleep(RETRY).await;
         }
     }
 }
@@ -69,35 +77,46 @@ fn instances(frontends: &Frontends) -> BTreeSet<String> {
     all.filter(|(component, instance)| counts(component, instance)).map(|(_, i)| i.uid.clone()).collect()
 }
 
-async fn free_dead(kubeconfig: &str, node: &str) -> Result<(), LeasesError> {
-    let client = cluster::client(kubeconfig).await.map_err(LeasesError::Cluster)?;
-    let leases: Api<Lease> = Api::namespaced(client, "kube-system");
-    let mut freed = Ok(());
-    for name in LEADER_ELECTED {
-        freed = freed.and(free_if_dead(&leases, name, node).await);
-    }
-    freed
+async fn api(kubeconfig: &str) -> Result<Api<Lease>, LeasesError> {
+    Ok(Api::namespaced(cluster::client(kubeconfig).await.map_err(LeasesError::Cluster)?, "kube-system"))
 }
 
-async fn free_if_dead(leases: &Api<Lease>, name: &'static str, node: &str) -> Result<(), LeasesError> {
-    let lease = leases.get_opt(name).await;
-    let lease = lease.map_err(|source| LeasesError::Lease { name, source: source.into() })?;
-    let Some((mut lease, spec)) = lease.and_then(|lease| Some((lease.clone(), lease.spec?))) else {
-        return Ok(());
-    };
-    // After the lease was read, so that a living holder is in the list.
-    let running = runtime::running_system_containers().await?;
-    if !is_dead(&spec, node, &starts(&running, name)) {
-        return Ok(());
+/// Returns the leases whose holder is [`Holder::OnlyInstanceOrDead`].
+async fn free_dead(kubeconfig: &str, node: &str) -> Result<Vec<(&'static str, Lease)>, LeasesError> {
+    let (leases, mut uncontested) = (api(kubeconfig).await?, Vec::new());
+    for name in LEADER_ELECTED {
+        let lease = leases.get_opt(name).await;
+        let lease = lease.map_err(|source| LeasesError::Lease { name, source: source.into() })?;
+        let Some(lease) = lease else { continue };
+        // After the lease was read, so that a living holder is in the list.
+        let running = runtime::running_system_containers().await?;
+        match lease.spec.as_ref().map(|spec| holder(spec, node, &starts(&running, name))) {
+            Some(Holder::Dead) => free(&leases, name, &lease).await?,
+            Some(Holder::OnlyInstanceOrDead) => uncontested.push((name, lease)),
+            Some(Holder::Unknown) | None => {}
+        }
     }
-    tracing::info!(lease = name, holder = spec.holder_identity, "freeing the lease of a dead holder");
-    // With the version that was read: a lease that was acquired meanwhile stays.
-    lease.spec = Some(LeaseSpec { holder_identity: Some(String::new()), ..spec });
+    Ok(uncontested)
+}
+
+async fn free_unless_renewed(kubeconfig: &str, held: &[(&'static str, Lease)]) -> Result<(), LeasesError> {
+    let leases = api(kubeconfig).await?;
+    for (name, lease) in held {
+        free(&leases, name, lease).await?;
+    }
+    Ok(())
+}
+
+/// Writes with the version that was read: a lease that was renewed or acquired meanwhile stays.
+async fn free(leases: &Api<Lease>, name: &'static str, lease: &Lease) -> Result<(), LeasesError> {
+    let mut lease = lease.clone();
+    let holder = lease.spec.get_or_insert_default().holder_identity.replace(String::new());
     match leases.replace(name, &PostParams::default(), &lease).await {
-        Ok(_) => Ok(()),
-        Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
-        Err(source) => Err(LeasesError::Lease { name, source: source.into() }),
+        Ok(_) => tracing::info!(lease = name, holder, "freed a lease that its holder does not renew"),
+        Err(kube::Error::Api(status)) if status.code == 409 => {}
+        Err(source) => return Err(LeasesError::Lease { name, source: source.into() }),
     }
+    Ok(())
 }
 
 /// Returns when the running instances of a component were created, in nanoseconds since 1970.
@@ -107,13 +126,28 @@ fn starts(running: &[Container], component: &str) -> Vec<i64> {
     running.iter().filter(of_component).map(|container| container.created_at).collect()
 }
 
-/// Whether the holder was on this node, and last renewed the lease before any of the running instances was created.
-fn is_dead(lease: &LeaseSpec, node: &str, starts: &[i64]) -> bool {
+#[derive(Debug, PartialEq, Eq)]
+enum Holder {
+    /// It was on this node, and last renewed the lease before any of the running instances was created.
+    Dead,
+    /// It was on this node, where one instance runs. If that instance is only slow, it takes a freed lease back without a restart.
+    OnlyInstanceOrDead,
+    Unknown,
+}
+
+fn holder(lease: &LeaseSpec, node: &str, starts: &[i64]) -> Holder {
     // Holders identify themselves by host name and a random id: `HOST_ID`.
-    let holder = lease.holder_identity.as_deref().and_then(|holder| holder.split_once('_'));
-    let here = holder.is_some_and(|(host, _)| host == node);
+    let identity = lease.holder_identity.as_deref().and_then(|holder| holder.split_once('_'));
     let renewed = lease.renew_time.as_ref().map(|time| time.0.as_nanosecond());
-    here && starts.iter().all(|start| renewed.is_some_and(|renewed| renewed < i128::from(*start)))
+    if identity.is_none_or(|(host, _)| host != node) {
+        Holder::Unknown
+    } else if starts.iter().all(|start| renewed.is_some_and(|renewed| renewed < i128::from(*start))) {
+        Holder::Dead
+    } else if starts.len() == 1 {
+        Holder::OnlyInstanceOrDead
+    } else {
+        Holder::Unknown
+    }
 }
 
 #[cfg(test)]
@@ -125,26 +159,26 @@ mod tests {
 
     #[test]
     fn only_holders_on_this_node_that_cannot_be_alive_are_dead() {
-        /// Holder, when it renewed, when the running instances were created; whether it is dead.
-        type Row = (Option<&'static str>, Option<i64>, &'static [i64], bool);
+        /// Holder, when it renewed, when the running instances were created; the verdict.
+        type Row = (Option<&'static str>, Option<i64>, &'static [i64], Holder);
         let table: [Row; 10] = [
-            (Some("cp-1_a"), Some(10), &[], true),
-            (Some("cp-1_a"), Some(10), &[11], true),
-            (Some("cp-1_a"), Some(10), &[11, 12], true),
-            (Some("cp-1_a"), Some(10), &[9], false),
-            (Some("cp-1_a"), Some(10), &[11, 9], false),
-            (Some("cp-1_a"), None, &[11], false),
-            (Some("cp-10_a"), Some(10), &[], false),
-            (Some("cp-1"), Some(10), &[], false),
-            (Some(""), Some(10), &[], false),
-            (None, Some(10), &[], false),
+            (Some("cp-1_a"), Some(10), &[], Holder::Dead),
+            (Some("cp-1_a"), Some(10), &[11], Holder::Dead),
+            (Some("cp-1_a"), Some(10), &[11, 12], Holder::Dead),
+            (Some("cp-1_a"), Some(10), &[9], Holder::OnlyInstanceOrDead),
+            (Some("cp-1_a"), Some(10), &[11, 9], Holder::Unknown),
+            (Some("cp-1_a"), None, &[11], Holder::OnlyInstanceOrDead),
+            (Some("cp-10_a"), Some(10), &[], Holder::Unknown),
+            (Some("cp-1"), Some(10), &[], Holder::Unknown),
+            (Some(""), Some(10), &[], Holder::Unknown),
+            (None, Some(10), &[], Holder::Unknown),
         ];
-        for (holder, renewed, starts, dead) in table {
+        for (identity, renewed, starts, expected) in table {
             let renew_time = renewed.map(|second| MicroTime(Timestamp::from_second(second).unwrap()));
-            let holder_identity = holder.map(str::to_owned);
+            let holder_identity = identity.map(str::to_owned);
             let lease = LeaseSpec { holder_identity, renew_time, ..LeaseSpec::default() };
             let starts: Vec<_> = starts.iter().map(|second| second * 1_000_000_000).collect();
-            assert_eq!(is_dead(&lease, "cp-1", &starts), dead, "{holder:?} {renewed:?} {starts:?}");
+            assert_eq!(holder(&lease, "cp-1", &starts), expected, "{identity:?} {renewed:?} {starts:?}");
         }
     }
 

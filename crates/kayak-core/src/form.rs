@@ -244,7 +244,8 @@ fn container(component: &Component, form: Form) -> Value {
         container["lifecycle"] = json!({ "preStop": { "sleep": { "seconds": component.drain } } });
     }
     let probes = [
-        ("startupProbe", &component.probes.startup, [1, 5, 300]),
+        // On a slow machine, CoreDNS waits many minutes for kube-proxy.
+        ("startupProbe", &component.probes.startup, [1, 5, 1800]),
         ("readinessProbe", &component.probes.ready, [2, 5, 3]),
         ("livenessProbe", &component.probes.live, [20, 10, 4]),
     ];
