@@ -2,6 +2,9 @@
 
 use crate::layout::Descriptor;
 
+/// The architectures that a bundle can be built for, each with the prefix of Debian's cross compiler.
+pub const ALL: [(&str, &str); 2] = [("amd64", "x86_64-linux-gnu"), ("arm64", "aarch64-linux-gnu")];
+
 /// Returns this machine's architecture, as Go and OCI call it.
 pub fn own() -> &'static str {
     match std::env::consts::ARCH {

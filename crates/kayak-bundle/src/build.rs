@@ -44,6 +44,8 @@ pub struct Options {
     pub kubernetes: Option<String>,
     /// The add-ons to build, by name. Those that the bundle has stay in it: other clusters may need them.
     pub add_ons: Vec<String>,
+    /// The architecture of the machines that will run the bundle, as Go and OCI call it.
+    pub architecture: String,
 }
 
 impl Options {
@@ -55,6 +57,7 @@ impl Options {
             jobs: 1,
             kubernetes: None,
             add_ons: Vec::new(),
+            architecture: crate::architecture().to_owned(),
         }
     }
 }
@@ -133,7 +136,7 @@ pub fn build(options: &Options, events: impl Fn(BuildEvent<'_>) + Sync) -> Resul
     let catalog = Catalog::with_kubernetes(options.kubernetes.as_deref()).map_err(BuildError::Catalog)?;
     let finished = Finished::in_bundle(&options.bundle);
     let catalog = catalog.with_add_ons(|it| options.add_ons.contains(&it.name) || finished.has_image_of(it));
-    let host = Host::probe();
+    let host = Host::probe(&options.architecture);
     let units = unit::units(&catalog, &host, &options.build);
     let images = assemblies(&catalog, &units, &host)?;
 

@@ -3,6 +3,7 @@
 use camino::Utf8Path;
 
 use super::command::Invocation;
+use super::host::Host;
 
 /// Every machine takes the packages from this release, so that all run the images that were tested.
 const RELEASE: &str = "bookworm";
@@ -20,7 +21,7 @@ pub(super) const PRELOAD: (&str, &str) =
 
 pub(super) fn unpack(
     packages: &[String],
-    mirror: &str,
+    host: &Host,
     directory: &Utf8Path,
     archive: &Utf8Path,
 ) -> Invocation {
@@ -29,10 +30,10 @@ pub(super) fn unpack(
         "--variant=extract".to_owned(),
         format!("--include={}", packages.join(",")),
         format!("--extract-hook={LIST_PACKAGES}"),
-        RELEASE.to_owned(),
-        archive.to_string(),
     ];
-    let mirror = mirror.trim_end_matches('/');
+    arguments.extend(host.cross().map(|target| format!("--architectures={target}")));
+    arguments.extend([RELEASE.to_owned(), archive.to_string()]);
+    let mirror = host.mirror.trim_end_matches('/');
     arguments.extend([("", ""), ("", "-updates"), ("-security", "-security")].map(|(archive, suite)| {
         format!("deb [signed-by={KEYRING}] {mirror}{archive} {RELEASE}{suite} main")
     }));
@@ -40,9 +41,11 @@ pub(super) fn unpack(
 }
 
 /// `directory` has the source of [`PRELOAD`].
-pub(super) fn compile_preload(directory: &Utf8Path, library: &Utf8Path) -> Invocation {
+pub(super) fn compile_preload(host: &Host, directory: &Utf8Path, library: &Utf8Path) -> Invocation {
     // Without the machine's C library, which may be newer than the image's.
-    let arguments = ["gcc", "-shared", "-fPIC", "-O2", "-s", "-nostdlib", PRELOAD.0, "-o", library.as_str()];
+    let compiler = host.compiler();
+    let arguments =
+        [&compiler, "-shared", "-fPIC", "-O2", "-s", "-nostdlib", PRELOAD.0, "-o", library.as_str()];
     let arguments = arguments.map(str::to_owned).into();
     Invocation { directory: directory.to_owned(), environment: Vec::new(), arguments }
 }

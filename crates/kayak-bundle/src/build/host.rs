@@ -14,20 +14,37 @@ use crate::catalog::GoBuild;
 pub(crate) struct Host {
     /// What `go version` says; nothing without Go.
     pub(crate) go: Option<String>,
-    /// The processor, as Go and OCI call it.
-    pub(crate) architecture: &'static str,
+    /// The processor to build for, as Go and OCI call it.
+    pub(crate) architecture: String,
     /// The URL of Debian's packages.
     pub(crate) mirror: String,
 }
 
 impl Host {
-    pub(crate) fn probe() -> Self {
+    pub(crate) fn probe(architecture: &str) -> Self {
         Self {
             go: output("go", &["version"]),
-            architecture: architecture::own(),
+            architecture: architecture.to_owned(),
             mirror: std::env::var("KAYAK_DEBIAN_MIRROR")
                 .unwrap_or_else(|_| debian::DEFAULT_MIRROR.to_owned()),
         }
+    }
+
+    /// Returns the architecture to build for, unless it is the machine's.
+    pub(crate) fn cross(&self) -> Option<&str> {
+        Some(self.architecture.as_str()).filter(|target| *target != architecture::own())
+    }
+
+    /// Returns the C compiler for the architecture.
+    pub(crate) fn compiler(&self) -> String {
+        let target = architecture::ALL.iter().find(|(name, _)| Some(*name) == self.cross());
+        target.map_or_else(|| "gcc".to_owned(), |(_, prefix)| format!("{prefix}-gcc"))
+    }
+
+    fn missing_compiler(&self) -> Option<Missing> {
+        let compiler = self.compiler();
+        let package = compiler.strip_suffix("-gcc").map(|prefix| format!("gcc-{}", prefix.replace('_', "-")));
+        missing_program(&compiler, package.as_deref().unwrap_or("gcc"))
     }
 }
 
@@ -46,21 +63,21 @@ impl fmt::Display for Missing {
 }
 
 /// Returns what is missing to build userlands.
-pub(crate) fn missing_for_userland() -> Vec<Missing> {
+pub(crate) fn missing_for_userland(host: &Host) -> Vec<Missing> {
     let keyring = (!Utf8Path::new(debian::KEYRING).is_file())
         .then(|| Missing { name: debian::KEYRING.to_owned(), package: "debian-archive-keyring".to_owned() });
-    [missing_program("mmdebstrap", "mmdebstrap"), missing_program("gcc", "gcc"), keyring]
+    [missing_program("mmdebstrap", "mmdebstrap"), host.missing_compiler(), keyring]
         .into_iter()
         .flatten()
         .collect()
 }
 
 /// Returns what is missing to build a Go component.
-pub(crate) fn missing_for(build: &GoBuild) -> Vec<Missing> {
+pub(crate) fn missing_for(host: &Host, build: &GoBuild) -> Vec<Missing> {
     let mut missing: Vec<_> = missing_program("go", "golang-go").into_iter().collect();
     if build.cgo {
-        missing.extend(missing_program("gcc", "gcc"));
-        missing.extend(missing_static_libc());
+        missing.extend(host.missing_compiler());
+        missing.extend(missing_static_libc(host));
     }
     if !build.libraries.is_empty() {
         missing.extend(missing_program("pkg-config", "pkg-config"));
@@ -81,11 +98,13 @@ fn missing_library(name: &str) -> Option<Missing> {
 }
 
 /// The compiler can be installed without what C programs are linked with.
-fn missing_static_libc() -> Option<Missing> {
+fn missing_static_libc(host: &Host) -> Option<Missing> {
     const NAME: &str = "libc.a";
     // What gcc does not find, it gives back as it is.
-    let found = output("gcc", &["-print-file-name=libc.a"]).is_some_and(|path| path != NAME);
-    (!found).then(|| Missing { name: NAME.to_owned(), package: "libc6-dev".to_owned() })
+    let found = output(&host.compiler(), &["-print-file-name=libc.a"]).is_some_and(|path| path != NAME);
+    let package =
+        host.cross().map_or_else(|| "libc6-dev".to_owned(), |target| format!("libc6-dev-{target}-cross"));
+    (!found).then(|| Missing { name: NAME.to_owned(), package })
 }
 
 /// Returns what a program says, if there is one and it succeeds.

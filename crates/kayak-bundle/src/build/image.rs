@@ -96,7 +96,7 @@ impl<'a> Assembly<'a> {
             userland,
             programs,
             licenses,
-            platform: Platform { architecture: host.architecture.to_owned(), os: "linux".to_owned() },
+            platform: Platform { architecture: host.architecture.clone(), os: "linux".to_owned() },
         };
         assembly.key = assembly.compute_key();
         Some(assembly)

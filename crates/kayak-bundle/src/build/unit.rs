@@ -27,23 +27,24 @@ pub(crate) struct Unit<'a> {
     pub(crate) key: Digest,
     directory: Utf8PathBuf,
     kind: Kind<'a>,
+    host: &'a Host,
 }
 
 #[derive(Clone, Debug)]
 enum Kind<'a> {
     Go(&'a Component),
-    Userland { packages: &'a [String], mirror: &'a str },
+    Userland { packages: &'a [String] },
 }
 
 impl Kind<'_> {
     /// Returns what builds it, in and below `directory`.
-    fn commands(&self, directory: &Utf8Path) -> Vec<Invocation> {
+    fn commands(&self, host: &Host, directory: &Utf8Path) -> Vec<Invocation> {
         let (source, output) = (directory.join(SOURCE), directory.join(UNFINISHED));
         match *self {
-            Kind::Go(component) => vec![go_build(component, source, &output)],
-            Kind::Userland { packages, mirror } => vec![
-                debian::compile_preload(&source, &output.join(PRELOAD)),
-                debian::unpack(packages, mirror, directory, &output.join(ARCHIVE)),
+            Kind::Go(component) => vec![go_build(component, host, source, &output)],
+            Kind::Userland { packages } => vec![
+                debian::compile_preload(host, &source, &output.join(PRELOAD)),
+                debian::unpack(packages, host, directory, &output.join(ARCHIVE)),
             ],
         }
     }
@@ -56,8 +57,8 @@ impl Kind<'_> {
     }
 
     /// `toolchain` is what the output depends on besides commands and sources.
-    fn key(&self, toolchain: &str) -> Digest {
-        let commands: Vec<_> = self.commands("/".into()).iter().map(ToString::to_string).collect();
+    fn key(&self, host: &Host, toolchain: &str) -> Digest {
+        let commands: Vec<_> = self.commands(host, "/".into()).iter().map(ToString::to_string).collect();
         let sources = self.sources();
         let inputs = sources.iter().flat_map(|(path, content)| [path.as_str().as_bytes(), *content]);
         Digest::of_all(commands.iter().map(String::as_bytes).chain([toolchain.as_bytes()]).chain(inputs))
@@ -87,16 +88,16 @@ pub(crate) fn units<'a>(catalog: &'a Catalog, host: &'a Host, build: &Utf8Path) 
 }
 
 impl<'a> Unit<'a> {
-    fn component(component: &'a Component, host: &Host, build: &Utf8Path) -> Self {
+    fn component(component: &'a Component, host: &'a Host, build: &Utf8Path) -> Self {
         let kind = Kind::Go(component);
-        let key = kind.key(host.go.as_deref().unwrap_or_default());
-        Self { name: component.name.clone(), key, directory: build.join(&component.name), kind }
+        let key = kind.key(host, host.go.as_deref().unwrap_or_default());
+        Self { name: component.name.clone(), key, directory: build.join(&component.name), kind, host }
     }
 
     fn userland(name: &str, packages: &'a [String], host: &'a Host, build: &Utf8Path) -> Self {
-        let kind = Kind::Userland { packages, mirror: &host.mirror };
-        let key = kind.key(host.architecture);
-        Self { name: userland(name), key, directory: build.join(userland(name)), kind }
+        let kind = Kind::Userland { packages };
+        let key = kind.key(host, &host.architecture);
+        Self { name: userland(name), key, directory: build.join(userland(name)), kind, host }
     }
 
     /// How long it probably takes, against others: the more modules it needs, the longer.
@@ -114,8 +115,8 @@ impl<'a> Unit<'a> {
     /// Returns what the machine lacks to build it.
     pub(crate) fn missing(&self) -> Vec<Missing> {
         match self.kind {
-            Kind::Go(component) => host::missing_for(&component.go),
-            Kind::Userland { .. } => host::missing_for_userland(),
+            Kind::Go(component) => host::missing_for(self.host, &component.go),
+            Kind::Userland { .. } => host::missing_for_userland(self.host),
         }
     }
 
@@ -151,7 +152,7 @@ impl<'a> Unit<'a> {
         // Go's temporary files take gigabytes, and /tmp may be in memory.
         let temporary = self.directory.join("tmp");
         files::create_empty_directory(&temporary)?;
-        for mut command in self.kind.commands(&self.directory) {
+        for mut command in self.kind.commands(self.host, &self.directory) {
             command.environment.push(("GOTMPDIR", temporary.to_string()));
             command.run(&self.directory.join("log"))?;
         }
@@ -186,7 +187,7 @@ const SHARED_TAGS: [&str; 2] = ["netgo", "osusergo"];
 
 /// Nothing of the machine but Go's version is in the outputs: no paths, no state of a checkout, no
 /// shared libraries.
-fn go_build(component: &Component, source: Utf8PathBuf, output: &Utf8Path) -> Invocation {
+fn go_build(component: &Component, host: &Host, source: Utf8PathBuf, output: &Utf8Path) -> Invocation {
     let go = &component.go;
     let version = component.version;
     let mut ldflags = vec!["-s -w".to_owned()];
@@ -206,7 +207,7 @@ fn go_build(component: &Component, source: Utf8PathBuf, output: &Utf8Path) -> In
     arguments.push(format!("-tags={}", tags.join(",")));
     arguments.push(format!("-ldflags={}", ldflags.join(" ")));
     arguments.extend(go.packages.iter().cloned());
-    let environment = vec![
+    let mut environment = vec![
         ("CGO_ENABLED", if go.cgo { "1" } else { "0" }.to_owned()),
         ("GOFLAGS", "-mod=readonly".to_owned()),
         // The compiler collects garbage less often, as long as two of it fit into a machine with 4 GiB.
@@ -215,6 +216,9 @@ fn go_build(component: &Component, source: Utf8PathBuf, output: &Utf8Path) -> In
         ("GOTOOLCHAIN", "local".to_owned()),
         ("GOWORK", "off".to_owned()),
     ];
+    if let Some(target) = host.cross() {
+        environment.extend([("GOARCH", target.to_owned()), ("CC", host.compiler())]);
+    }
     Invocation { directory: source, environment, arguments }
 }
 
@@ -223,7 +227,8 @@ mod tests {
     use super::*;
 
     fn host(go: &str) -> Host {
-        Host { go: Some(go.to_owned()), architecture: "amd64", mirror: debian::DEFAULT_MIRROR.to_owned() }
+        let architecture = crate::architecture().to_owned();
+        Host { go: Some(go.to_owned()), architecture, mirror: debian::DEFAULT_MIRROR.to_owned() }
     }
 
     fn key(component: &Component, go: &str) -> Digest {
@@ -245,6 +250,19 @@ mod tests {
     }
 
     #[test]
+    fn every_command_of_a_cross_build_names_the_architecture() {
+        let (target, prefix) =
+            crate::architecture::ALL.into_iter().find(|it| it.0 != crate::architecture()).unwrap();
+        let (catalog, host) =
+            (Catalog::embedded().unwrap(), Host { architecture: target.into(), ..host("go1") });
+        for unit in units(&catalog, &host, "/build".into()) {
+            for command in unit.kind.commands(&host, "/".into()).iter().map(ToString::to_string) {
+                assert!(command.contains(&format!("={target} ")) || command.contains(prefix), "{command}");
+            }
+        }
+    }
+
+    #[test]
     fn userlands_are_built_first_and_then_the_most_modules() {
         let (catalog, host) = (Catalog::embedded().unwrap(), host("go1"));
         let units = units(&catalog, &host, "/build".into());
@@ -257,7 +275,7 @@ mod tests {
     fn versions_are_put_into_the_programs() {
         let catalog = Catalog::embedded().unwrap();
         let kubernetes = catalog.components().iter().find(|found| found.name == "kubernetes-1.36").unwrap();
-        let command = go_build(kubernetes, "/source".into(), "/output".into()).to_string();
+        let command = go_build(kubernetes, &host("go1"), "/source".into(), "/output".into()).to_string();
         let version = format!("-X k8s.io/component-base/version.gitVersion={} ", kubernetes.version);
         assert!(command.contains(&version) && command.contains("gitMinor=36"), "{command}");
         assert!(command.starts_with("cd /source && CGO_ENABLED=0 "), "{command}");

@@ -3,7 +3,7 @@ use std::time::Instant;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_bundle::registry::{Access, Artifact, Login, Reference, RegistryError, Transfer};
-use kayak_bundle::{Bundle, Catalog, Options, build};
+use kayak_bundle::{Bundle, Catalog, Options, architecture, build};
 use kayak_core::config::Config;
 use kayak_core::names::ADD_ONS;
 use kayak_engine::driver::Cause;
@@ -28,6 +28,15 @@ pub enum BundleCommand {
         /// The add-ons to build; without a value none. `kayak up` builds those that a cluster needs
         #[arg(long, value_name = "NAME", num_args = 0.., value_delimiter = ',', value_parser = ADD_ONS, default_values = Config::default().add_ons())]
         add_ons: Vec<String>,
+        /// Build for machines of this architecture, and export the bundle for `kayak bundle import` there
+        ///
+        /// Needs Debian's cross compiler, and a static libseccomp of that architecture where `pkg-config` finds it. This machine's
+        /// bundle stays as it is.
+        #[arg(long, value_name = "NAME", requires = "to", value_parser = architecture::ALL.map(|(name, _)| name))]
+        architecture: Option<String>,
+        /// With `--architecture`: the new file
+        #[arg(long, value_name = "FILE", requires = "architecture")]
+        to: Option<Utf8PathBuf>,
     },
     /// List the images
     Ls {
@@ -99,10 +108,20 @@ impl RegistryArgs {
 pub fn run(cx: &Context, command: BundleCommand) -> Result<ExitCode, CommandError> {
     let directory = Options::in_cache(&cx.dirs.cache).bundle;
     match command {
-        BundleCommand::Build { jobs, kubernetes, add_ons } => {
+        BundleCommand::Build { jobs, kubernetes, add_ons, architecture, to } => {
             let (start, progress) = (Instant::now(), Progress::new(cx.output));
-            let options = Options { jobs, kubernetes, add_ons, ..Options::in_cache(&cx.dirs.cache) };
+            let place = match architecture {
+                Some(architecture) => {
+                    let cache = cx.dirs.cache.join(&architecture);
+                    Options { architecture, ..Options::in_cache(&cache) }
+                }
+                None => Options::in_cache(&cx.dirs.cache),
+            };
+            let options = Options { jobs, kubernetes, add_ons, ..place };
             let bundle = build(&options, |event| progress.build_event(&event))?;
+            if let Some(file) = to {
+                bundle.export(&file)?;
+            }
             progress.finish();
             let (images, seconds) = (bundle.images().len(), start.elapsed().as_secs_f64());
             let json = json!({ "images": images, "bytes": bundle.size(), "seconds": seconds });

@@ -8,7 +8,7 @@ use crate::fixture::Scratch;
 use crate::layout::Index;
 
 fn host() -> Host {
-    Host { go: None, architecture: "amd64", mirror: String::new() }
+    Host { go: None, architecture: "amd64".into(), mirror: String::new() }
 }
 
 /// Makes the pause image in `directory`, with a program that says `content`.
