@@ -10,8 +10,8 @@ UP_FLAGS     ?=
 # How often `make bench` creates each cluster, and more flags for it.
 BENCH_RUNS   ?= 5
 BENCH_FLAGS  ?=
-# What `make soak` runs, one after another. Each part takes at most 45 minutes.
-PART         ?= simulator rounds alone one-node own-cluster machines six-nodes six-node-changes applications drills six-node-drills backup upgrades conformance
+# What `make soak` runs, one after another. Each part takes at most 45 minutes, `vm` 75.
+PART         ?= simulator rounds alone one-node own-cluster machines six-nodes six-node-changes applications drills six-node-drills backup upgrades vm arm64 conformance
 SOAK_ROUNDS  ?= 20
 SOAK_FLAGS   ?=
 # Runs tests, and records the result under the name of the part.
@@ -25,8 +25,11 @@ BUNDLE_REPOSITORY ?= localhost:5000/kayak/bundle
 RELEASE_URL       ?= file://$(CURDIR)/dist
 RELEASE_PROFILE   ?= dist
 RELEASE_ADD_ONS   ?= local-path-provisioner,metrics-server,skipper
+# Debian's packages that build for arm64.
+CROSS_RUST = cargo-web,rustc-web,libstd-rust-web-dev:arm64,coreutils,dash
+CROSS_C    = gcc,libc6-dev,gcc-aarch64-linux-gnu,libc6-dev-arm64-cross,libseccomp-dev:arm64
 
-.PHONY: up down test check unit go-test e2e bench bench-fleets soak fuzz build bundle release deps deps-up deps-test deps-check deps-release \
+.PHONY: up down test check unit go-test e2e bench bench-fleets soak fuzz build bundle arm64 release deps deps-up deps-test deps-check deps-release \
 	$(addprefix soak-,settings $(PART))
 
 up: deps-up build bundle ## Bring a cluster up on this machine
@@ -78,10 +81,12 @@ soak-settings: deps-test bundle ## Only the scenarios that change settings
 soak-rounds: deps-test bundle ## Create and remove clusters, and kill kayak in between
 	$(CARGO_TARGET)/kayak-bench soak --kayak $(KAYAK) --rounds $(SOAK_ROUNDS) $(SOAK_FLAGS)
 
-soak-alone soak-one-node soak-own-cluster soak-machines soak-six-nodes soak-six-node-changes soak-applications soak-backup soak-upgrades soak-conformance: soak-%: deps-test bundle target/nft-bookworm target/nft-trixie ## All scenarios of a stage, some for longer
+soak-alone soak-one-node soak-own-cluster soak-machines soak-six-nodes soak-six-node-changes soak-applications soak-backup soak-upgrades soak-vm soak-arm64 soak-conformance: soak-%: deps-test bundle target/nft-bookworm target/nft-trixie ## All scenarios of a stage, some for longer
 	$(SOAK_TESTS) --test e2e -- '[$*]'
 
-soak-own-cluster: target/docker-registry
+soak-own-cluster: target/docker-registry target/ufw
+soak-vm: target/docker-registry target/vm
+soak-arm64: arm64 target/vm-arm64
 
 soak-drills: bundle ## Every fault of `kayak drill` on one node
 	$(CARGO_TARGET)/kayak-bench drills --kayak $(KAYAK) --rounds $(DRILL_ROUNDS)
@@ -100,6 +105,10 @@ build: deps ## The kayak binary
 bundle: build ## All images of a cluster
 	$(KAYAK) bundle build
 
+arm64: build target/cross-arm64 ## On amd64: binary and bundle for arm64, in target/arm64
+	scripts/install-deps gcc-aarch64-linux-gnu libc6-dev-arm64-cross
+	scripts/build-arm64 $(KAYAK) target/cross-arm64 target/arm64
+
 release: deps-release build ## The files of a release, in dist/
 	$(KAYAK) bundle build --add-ons $(RELEASE_ADD_ONS)
 	CARGO_TARGET=$(CARGO_TARGET) RELEASE_PROFILE=$(RELEASE_PROFILE) RELEASE_URL=$(RELEASE_URL) \
@@ -113,6 +122,17 @@ target/ufw: | deps
 
 target/nft-%: | deps
 	scripts/unpack-packages $* nftables $@
+
+target/vm: | deps
+	scripts/install-deps qemu-system-x86
+	scripts/build-vm $@
+
+target/vm-arm64: | deps
+	scripts/install-deps qemu-system-arm qemu-user-static kmod xz-utils
+	scripts/build-vm-arm64 $@
+
+target/cross-arm64: | deps
+	scripts/unpack-packages trixie $(CROSS_RUST),$(CROSS_C) $@ amd64,arm64
 
 # Installing them would change the machine's nsswitch.conf.
 target/nss-modules: | deps

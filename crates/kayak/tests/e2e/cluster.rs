@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::image;
 use crate::netns::Netns;
 
-const KAYAK: &str = env!("CARGO_BIN_EXE_kayak");
+pub const KAYAK: &str = env!("CARGO_BIN_EXE_kayak");
 
 /// The only node of most clusters.
 pub const FIRST: &str = "controller-0";

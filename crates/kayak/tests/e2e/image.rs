@@ -1,7 +1,7 @@
 //! A small real image, busybox with its web server, in the formats of common tools.
 
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -32,8 +32,12 @@ fn add(tar: &mut Builder<Vec<u8>>, path: &str, content: &[u8], mode: u32) {
 }
 
 fn layer() -> Vec<u8> {
+    layer_with("/bin/busybox".as_ref())
+}
+
+fn layer_with(busybox: &Path) -> Vec<u8> {
     let mut tar = Builder::new(Vec::new());
-    let busybox = std::fs::read("/bin/busybox").expect("the package busybox-static is installed");
+    let busybox = std::fs::read(busybox).expect("the package busybox-static is installed");
     add(&mut tar, "bin/busybox", &busybox, 0o755);
     for applet in APPLETS {
         let mut header = Header::new_gnu();
@@ -49,12 +53,12 @@ fn layer() -> Vec<u8> {
 
 /// The image's configuration and its layer.
 pub fn blobs() -> [Vec<u8>; 2] {
-    blobs_of(layer())
+    blobs_of(layer(), kayak_bundle::architecture())
 }
 
-fn blobs_of(layer: Vec<u8>) -> [Vec<u8>; 2] {
+fn blobs_of(layer: Vec<u8>, architecture: &str) -> [Vec<u8>; 2] {
     let config = json!({
-        "architecture": if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" },
+        "architecture": architecture,
         "os": "linux",
         "config": { "Env": ["PATH=/bin:/usr/bin:/usr/sbin"], "Cmd": ["/bin/sh", "-c", SERVE] },
         "rootfs": { "type": "layers", "diff_ids": [format!("sha256:{}", hex(&layer))] },
@@ -87,7 +91,15 @@ pub fn docker_archive(reference: &str) -> PathBuf {
 
 /// The same with other files.
 pub fn docker_archive_of(reference: &str, layer: Vec<u8>) -> PathBuf {
-    let [config, layer] = blobs_of(layer);
+    write_docker_archive(reference, blobs_of(layer, kayak_bundle::architecture()))
+}
+
+/// The same with the busybox of another architecture.
+pub fn docker_archive_for(reference: &str, architecture: &str, busybox: &Path) -> PathBuf {
+    write_docker_archive(reference, blobs_of(layer_with(busybox), architecture))
+}
+
+fn write_docker_archive(reference: &str, [config, layer]: [Vec<u8>; 2]) -> PathBuf {
     let name = format!("{}.json", hex(&config));
     let manifest = json!([{ "Config": name, "RepoTags": [reference], "Layers": ["layer.tar"] }]);
     let mut tar = Builder::new(Vec::new());

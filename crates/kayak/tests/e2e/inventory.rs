@@ -8,14 +8,17 @@ use kayak_engine::dirs::Dirs;
 
 use crate::cluster::{Cluster, expect, scratch, succeed};
 
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/inventory.sh");
+pub const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/inventory.sh");
 
 /// The machine before the first scenario.
 static BEFORE: OnceLock<BTreeSet<String>> = OnceLock::new();
 
 /// Mounts, links, routes, rules, files, namespaces, control groups, settings and processes, as `SECTION: LINE`.
 fn take() -> BTreeSet<String> {
-    let list = succeed(Command::new("sh").arg(SCRIPT).arg(Dirs::from_env().cache).arg(scratch()));
+    parse(&succeed(Command::new("sh").arg(SCRIPT).arg(Dirs::from_env().cache).arg(scratch())))
+}
+
+pub fn parse(list: &str) -> BTreeSet<String> {
     let (mut section, mut lines) = ("", BTreeSet::new());
     for line in list.lines() {
         match line.strip_prefix("== ") {

@@ -60,6 +60,7 @@ mod takeover;
 mod terraform;
 mod upgrade;
 mod virtual_address;
+mod vm;
 mod vpn;
 mod web;
 mod workloads;
@@ -112,6 +113,7 @@ const ONE_NODE: Scenarios<stage::OnCluster> = scenarios![
     node::bundled_images_are_pinned,
     nft_versions::older_and_newer_nft_read_the_tables_of_a_node,
     status::status_of_healthy_cluster_is_complete,
+    json_fields::commands_print_the_fields_of_all_releases,
     status::hung_api_is_reported_and_node_commands_work_without_it,
     status::status_names_blocking_webhook_and_its_fix,
     status::status_names_missing_dns_service_and_its_fix,
@@ -170,6 +172,8 @@ const ALONE_SOAK: Scenarios<fn()> = scenarios![
     virtual_address::ipv6_virtual_address_moves_when_its_agent_or_node_ends,
     // `kayak-agent/src/load_balancer/health.rs` says when an instance may hang.
     pivot::busy_machine_restarts_no_component,
+    // `kayak-engine/tests/simulator/slow_machine.rs`.
+    pivot::slow_machine_needs_one_up_and_restarts_nothing,
     // `kayak-core/src/checkpoint/reserve.rs` says when room is reserved.
     power_loss::full_node_keeps_all_pods_after_a_power_loss,
     // `machines::laptop_manages_…` enables a cluster, and boots a machine.
@@ -181,8 +185,6 @@ const ALONE_SOAK: Scenarios<fn()> = scenarios![
 ];
 
 const ONE_NODE_SOAK: Scenarios<stage::OnCluster> = scenarios![
-    // Unit tests in `kayak/src/report/tests.rs` and `kayak-core/src/released.rs` check renamed fields.
-    json_fields::commands_print_the_fields_of_all_releases,
     // `kayak-core/tests/planning/one_node.rs`, and `recovery::recover_restores_…` for the command.
     repairs::deleted_node_is_registered_again,
     // `kayak-core/tests/checkpoints/user_pods.rs`, and unit tests in `kayak-agent/src/checkpoint/user_pods`.
@@ -318,8 +320,12 @@ const UPGRADES_SOAK: Scenarios<fn()> = scenarios![
     upgrade::controller_that_joined_gets_a_new_image_of_etcd,
 ];
 
+/// They need the cross-built binary and bundle.
+const ARM64_SOAK: Scenarios<fn()> =
+    scenarios![vm::arm64::every_program_runs, vm::arm64::cluster_comes_up_and_serves_a_page];
+
 /// Ordered by cost, so that most errors are found early.
-fn stages() -> [Stage; 10] {
+fn stages() -> [Stage; 12] {
     [
         Stage::separate("alone", 1, ALONE, ALONE_SOAK),
         Stage::shared("one-node", pivot::bring_up, ONE_NODE, ONE_NODE_SOAK),
@@ -330,6 +336,13 @@ fn stages() -> [Stage; 10] {
         Stage::shared("applications", applications::bring_up, &[], APPLICATIONS_SOAK),
         Stage::separate("backup", 1, &[], BACKUP_SOAK),
         Stage::separate("upgrades", 1, &[], UPGRADES_SOAK),
+        Stage::separate(
+            "vm",
+            1,
+            &[],
+            scenarios![vm::debian::stock_machine_serves_its_page_after_a_power_cut],
+        ),
+        Stage::separate("arm64", 1, &[], ARM64_SOAK),
         Stage::separate("conformance", 1, &[], scenarios![conformance::upstream_conformance_tests_pass]),
     ]
 }

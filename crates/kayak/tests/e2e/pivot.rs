@@ -1,12 +1,15 @@
 //! The pivot from the temporary to the self-hosted control plane, while clients send requests.
 
+use std::path::Path;
 use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use serde_json::Value;
+
 use crate::client::{Client, Poller};
 use crate::cluster::{Cluster, FIRST, Running, eventually, expect, kayak, scratch};
-use crate::measure::assert_within;
+use crate::measure::{assert_within, record};
 
 /// Its network is that of clients in pods.
 const POD: &str = r#"
@@ -84,7 +87,39 @@ pub fn busy_machine_restarts_no_component() {
     // Longer than a component may fail its health checks.
     sleep(Duration::from_mins(2));
     drop(loops);
-    let restarts = "jsonpath={.items[*].status.containerStatuses[*].restartCount}";
-    let restarts = cluster.kube_system(&["get", "pods", "-o", restarts]);
-    assert!(restarts.split(' ').all(|count| count == "0"), "{restarts}");
+    assert_node_restarted_nothing(&cluster);
+}
+
+pub fn slow_machine_needs_one_up_and_restarts_nothing() {
+    let cluster = Cluster::new("e2e-slow", 37, "");
+    // 12 % of a core, in the cluster's own control group.
+    let limits = [("cpu/kayak/e2e-slow/cpu.cfs_quota_us", "-1"), ("kayak/e2e-slow/cpu.max", "max")];
+    let limits = limits.map(|(file, none)| (Path::new("/sys/fs/cgroup").join(file), none));
+    let start = Instant::now();
+    let mut up = Running(cluster.command(&["up", "--config", cluster.config()]).spawn().unwrap());
+    let (file, none) = eventually("the control group", || {
+        limits.iter().find(|(file, _)| file.exists()).ok_or_else(|| "none yet".to_owned())
+    });
+    std::fs::write(file, "12000").unwrap();
+    let status = up.0.wait().unwrap();
+    std::fs::write(file, none).unwrap();
+    record(&format!("`up` with 12 % of a core: {:.0?}", start.elapsed()));
+    assert!(status.success(), "{status}");
+    assert_node_restarted_nothing(&cluster);
+}
+
+fn assert_node_restarted_nothing(cluster: &Cluster) {
+    assert_nothing_restarted(
+        &cluster.get(&["pods", "-A"]),
+        &cluster.kayak(&["node", "logs", FIRST, "agent"]),
+    );
+}
+
+/// The agent's log also covers the temporary control plane, containerd and the kubelet.
+pub fn assert_nothing_restarted(pods: &Value, agent_log: &str) {
+    let pods = pods["items"].as_array().unwrap();
+    let containers = pods.iter().flat_map(|pod| pod["status"]["containerStatuses"].as_array().unwrap());
+    let restarted: Vec<_> = containers.filter(|container| container["restartCount"] != 0).collect();
+    assert!(!pods.is_empty() && restarted.is_empty(), "{restarted:#?}");
+    assert!(!agent_log.contains("restarting"), "{agent_log}");
 }

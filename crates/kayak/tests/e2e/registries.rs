@@ -129,7 +129,7 @@ fn assert_password_is_private(cluster: &Cluster) {
 }
 
 /// Fills the storage through a registry without protection: each repository gets the image with the tags 1 and 2.
-fn push(directory: &Path, repositories: &[&str]) {
+pub fn push(directory: &Path, repositories: &[&str]) {
     let config = "{ version: 0.1, log: { accesslog: { disabled: true } }, \
         storage: { filesystem: { rootdirectory: storage } }, http: { addr: '127.0.0.1:0', secret: test } }";
     let (_registry, address) = Process::start(directory, config);
