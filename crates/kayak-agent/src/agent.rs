@@ -21,6 +21,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::api_address::{self, ApiAddress};
+use crate::config::{ConfigError, read};
 use crate::content::{self, Digests};
 use crate::controllers::{self, Controllers};
 use crate::databases::Databases;
@@ -32,7 +33,7 @@ use crate::supervise::Supervisor;
 use crate::tasks::TaskGroups;
 use crate::vip::Vip;
 use crate::{
-    address, approver, backups, certificates, checkpoint, crash_loop, disk, etcd, images, leases,
+    address, approver, backups, certificates, checkpoint, crash_loop, demoted, disk, etcd, images, leases,
     load_balancer, metrics, nat_exemption, packages, pod_network, prepare, programs, registration,
     remote_members, replicas, role, services, settings, status, vip, volumes,
 };
@@ -48,12 +49,8 @@ const VIP_RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 pub enum AgentError {
     #[error(transparent)]
     File(#[from] io::Error),
-    #[error("failed to parse `{}`", path.display())]
-    Parse {
-        path: PathBuf,
-        #[source]
-        source: FormatError,
-    },
+    #[error(transparent)]
+    Config(#[from] ConfigError),
     #[error("failed to raise the limit of open files")]
     OpenFiles(#[source] rustix::io::Errno),
     #[error("failed to start the event loop")]
@@ -78,20 +75,6 @@ pub fn run(config_path: &Path) -> Result<(), AgentError> {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(AgentError::Runtime)?;
     runtime.block_on(serve(config_path))
-}
-
-/// Reads the node's configuration: that as a controller while a label makes the node one.
-pub(crate) fn read(path: &Path) -> Result<NodeConfig, AgentError> {
-    let config = parse(path)?;
-    match &config.candidate {
-        Some(candidate) if fs::exists(&candidate.acting_file)? => parse(Path::new(&candidate.config_file)),
-        _ => Ok(config),
-    }
-}
-
-pub(crate) fn parse(path: &Path) -> Result<NodeConfig, AgentError> {
-    let text = fs::read(path)?;
-    kayak_core::format::read(&text).map_err(|source| AgentError::Parse { path: path.to_owned(), source })
 }
 
 /// Each connection through the load balancer needs two descriptors, and the usual limit is 1024. Units and pods inherit the
@@ -377,7 +360,7 @@ async fn watch_addresses(addresses: Vec<IpAddr>, link: Option<String>, status_st
 }
 
 async fn prepare(config: &NodeConfig, status_store: &StatusStore) {
-    while let Err(error) = prepare::run(config) {
+    while let Err(error) = prepare::run(config).and_then(|()| demoted::clean_up(config)) {
         status_store.trouble("prepare", &format!("The agent cannot prepare the node: {error}."));
         tokio::time::sleep(PREPARE_RETRY).await;
     }

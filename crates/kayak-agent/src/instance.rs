@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use kayak_core::chain::chain;
-use kayak_core::instance::{PLACEHOLDER, address};
+use kayak_core::instance::{PLACEHOLDER, POD_UID, address};
 use kayak_core::node::FRONTEND_HOLDS;
 use signal_hook::consts::SIGTERM;
 
@@ -18,8 +18,6 @@ use crate::exec::exec;
 use crate::http_client;
 use crate::tls::{Identity, TlsClient, TlsError};
 
-/// The environment variable with the UID of this pod.
-pub(crate) const POD_UID: &str = "POD_UID";
 const RETRY: Duration = Duration::from_millis(100);
 const REPORT_EVERY: Duration = Duration::from_secs(5);
 /// Longer than a load balancer holds the request.

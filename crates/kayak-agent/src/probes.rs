@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use crate::raw::Raw;
 use crate::services::{Failure, machine};
-use crate::{agent, cluster, dns, status};
+use crate::{cluster, config, dns, status};
 
 /// With the API's answer after it, this stays below the timeout of `kayak status`.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -27,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_millis(2200);
 
 /// Other parts of a node's status report that its configuration, agent or API cannot be read.
 pub(crate) async fn run() -> Probes {
-    let Ok(config) = agent::read(NODE_CONFIG.as_ref()) else { return Probes::default() };
+    let Ok(config) = config::read(NODE_CONFIG.as_ref()) else { return Probes::default() };
     let (nameservers, forwarding, published) = tokio::join!(
         dns::probe_nameservers(&config.nameservers),
         async { if config.nameservers.is_empty() { Ok(()) } else { dns::probe_forwarding().await } },

@@ -29,7 +29,7 @@ pub(crate) fn instance_process(component: &str, pod_uid: &str) -> Option<u32> {
         let words = std::fs::read(file).unwrap_or_default();
         words.split(|&byte| byte == 0).any(|found| found == word.as_bytes())
     };
-    let variable = format!("{}={pod_uid}", crate::instance::POD_UID);
+    let variable = format!("{}={pod_uid}", kayak_core::instance::POD_UID);
     entries("/proc".as_ref())
         .filter(|process| has(process.join("cmdline"), component) && has(process.join("environ"), &variable))
         .find_map(|process| process.file_name()?.to_str()?.parse().ok())

@@ -10,10 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
 use crate::config::{BackupSettings, Config, RefusedChange};
-use crate::join::minor;
 use crate::pki::{KeyStore, MissingKey, Secret};
+use crate::version::minor;
 
-pub const S3_SCHEME: &str = "s3://";
 /// The key in etcd that holds the [`LastBackup`] as JSON.
 pub const LAST_BACKUP_KEY: &str = "/kayak/last-backup";
 

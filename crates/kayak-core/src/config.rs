@@ -73,6 +73,8 @@ pub use scalar::Scalar;
 use schema::Subschema;
 pub use schema::schema;
 
+pub const S3_SCHEME: &str = "s3://";
+
 /// All settings of a cluster. Every setting has a default: an empty file is a valid configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]

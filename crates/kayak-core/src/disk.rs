@@ -4,10 +4,12 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::host::EVICTION_BYTES;
-
 pub const MIB: u64 = 1 << 20;
 pub const GIB: u64 = 1 << 30;
+/// The kubelet evicts pods if less than this percentage of a disk is free.
+pub(crate) const EVICTION_BYTES: u64 = 3;
+/// The same for inodes.
+pub(crate) const EVICTION_INODES: u64 = 2;
 /// With fewer free bytes, the next writes fail.
 const EXHAUSTED: u64 = 16 * MIB;
 /// A disk with fewer free inodes counts as full.

@@ -2,8 +2,6 @@
 
 mod units;
 
-pub(crate) use units::{EVICTION_BYTES, EVICTION_INODES};
-
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 

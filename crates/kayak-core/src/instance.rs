@@ -5,6 +5,9 @@ use std::net::Ipv4Addr;
 use ipnet::Ipv4Net;
 use sha2::{Digest, Sha256};
 
+/// The environment variable with the UID of an instance's pod.
+pub const POD_UID: &str = "POD_UID";
+
 /// The placeholder for the address in a component's flags. `kayak instance` replaces it.
 pub const PLACEHOLDER: &str = "$(INSTANCE_IP)";
 

@@ -54,3 +54,4 @@ pub mod shutdown;
 pub mod sockets;
 pub mod upgrade;
 pub mod user;
+mod version;

@@ -11,7 +11,6 @@ use crate::backup::LastBackup;
 use crate::checkpoint::reserve::Reserve;
 use crate::config::{ControllerLabel, NetworkProvider};
 use crate::object::digest;
-use crate::pod_network::PodNetwork;
 use crate::services;
 
 /// How long an agent holds a connection while no API server is ready. Clients that are refused pause for longer than
@@ -199,17 +198,6 @@ pub struct PodNetworkConfig {
     pub overhead: u32,
     /// The kubeconfig with which the agent reads its Node's `spec.podCIDRs`.
     pub kubeconfig: String,
-}
-
-impl PodNetworkConfig {
-    pub fn implementation(&self) -> Option<&'static PodNetwork> {
-        self.provider.pod_network()
-    }
-
-    /// The UDP port at which nodes exchange encapsulated packets of pods.
-    pub fn tunnel_port(&self) -> Option<u16> {
-        self.implementation().filter(|_| self.overhead > 0).map(|network| network.tunnel_port)
-    }
 }
 
 /// The agent's report on [`STATUS_SOCKET`](crate::paths::STATUS_SOCKET).

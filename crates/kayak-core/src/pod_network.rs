@@ -7,6 +7,7 @@ use crate::cluster::Cluster;
 use crate::component::flannel;
 pub use crate::component::network::{PodNetwork, TunnelEndpoint};
 use crate::config::NetworkProvider;
+use crate::node::PodNetworkConfig;
 
 pub const ALL: [&PodNetwork; 1] = [&flannel::NETWORK];
 
@@ -42,5 +43,16 @@ impl Cluster {
     pub fn tunnel_port(&self) -> Option<u16> {
         let network = self.pod_network().filter(|_| self.has_other_nodes() && self.tunnel_overhead() > 0);
         network.map(|network| network.tunnel_port)
+    }
+}
+
+impl PodNetworkConfig {
+    pub fn implementation(&self) -> Option<&'static PodNetwork> {
+        self.provider.pod_network()
+    }
+
+    /// The UDP port at which nodes exchange encapsulated packets of pods.
+    pub fn tunnel_port(&self) -> Option<u16> {
+        self.implementation().filter(|_| self.overhead > 0).map(|network| network.tunnel_port)
     }
 }

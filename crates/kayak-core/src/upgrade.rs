@@ -11,7 +11,6 @@ use serde_json::Value;
 use crate::cluster::{Cluster, Images};
 use crate::disk::Disk;
 use crate::format::FORMAT;
-use crate::join::minor;
 use crate::names::{
     ADD_ONS, CONTAINERD, COREDNS, ETCD, FLANNEL, KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_PROXY,
     KUBE_SCHEDULER, KUBELET,
@@ -19,6 +18,7 @@ use crate::names::{
 use crate::paths::MANIFEST_DIR;
 use crate::plan::{Fact, Plan, Step};
 use crate::preflight::Finding;
+use crate::version::minor;
 
 pub use check::DeprecatedApi;
 

@@ -17,7 +17,7 @@ use crate::api::{self, ApiError};
 use crate::asset_dir;
 use crate::audit::{self, AuditError};
 use crate::driver::Driver;
-use crate::preflight::is_root;
+use crate::host::is_root;
 
 const KINDS: [(&str, &str); 9] = [
     ("v1", "Namespace"),

@@ -23,7 +23,9 @@ use kayak_core::pods::{PodRow, State};
 
 use crate::agents::{Agents, Reported};
 use crate::api::{self, ApiError};
-use crate::driver::{ClusterNetwork, ClusterSpec, Driver, Mount, NodeId, NodeNetwork, NodeSpec, Tunnel};
+use crate::driver::{
+    ClusterNetwork, ClusterSpec, Driver, Mount, NodeId, NodeNetwork, NodeSpec, Tunnel, cluster_spec,
+};
 use crate::programs::OWN_DIGEST;
 use crate::{failure, members};
 
@@ -233,38 +235,6 @@ impl ClusterHandle {
         let init = self.driver.console(&id).await.unwrap_or_else(|e| chain(&e));
         agent.lines().chain(init.lines()).map(str::to_owned).collect()
     }
-}
-
-pub fn cluster_spec(cluster: &Cluster) -> ClusterSpec {
-    let network = &cluster.config.network;
-    ClusterSpec {
-        name: cluster.name().into(),
-        image: cluster.images.node.clone(),
-        network: cluster.host_network().map_or_else(|| bridge(cluster), ClusterNetwork::Host),
-        pod_ranges: network.pods.all().collect(),
-        service_ranges: network.services.all().collect(),
-        api_address: Some(cluster.api_node_ip()),
-        egress: network.egress,
-        publish: network.publish.clone(),
-        // The driver fills in each machine's part.
-        tunnel: (!cluster.machines.is_empty() && network.mode == NetworkMode::Bridge).then(|| Tunnel {
-            port: network.machines_port(),
-            address: None,
-            peers: Vec::new(),
-        }),
-        exposure: Exposure::of(cluster),
-        dns_relay: cluster
-            .nameservers
-            .iter()
-            .copied()
-            .any(is_relay)
-            .then(|| network.nameservers.clone().unwrap_or_default()),
-    }
-}
-
-fn bridge(cluster: &Cluster) -> ClusterNetwork {
-    let ((range, gateway), second) = cluster.gateways(None);
-    ClusterNetwork::Bridge { range, gateway, second }
 }
 
 fn bridged(cluster: &Cluster, node: &Node) -> NodeNetwork {

@@ -4,13 +4,12 @@ use std::env;
 
 use camino::Utf8PathBuf;
 
-use crate::driver::local::{LocalError, disk};
-use crate::preflight::is_root;
+use crate::host::is_root;
 
 /// The default state directory of root.
 pub const STATE: &str = "/var/lib/kayak";
 /// The cache of a machine that another one's kayak manages, below [`STATE`]. The scripts in `driver/machines` name it too.
-const RECEIVED: &str = ".cache";
+pub(crate) const RECEIVED: &str = ".cache";
 /// Runtime files of all clusters of all state directories. Emptied on reboot.
 pub const RUN: &str = "/run/kayak";
 
@@ -54,15 +53,6 @@ impl Dirs {
     /// The inventory of the machine before the cluster was created.
     pub fn before(&self, name: &str) -> Utf8PathBuf {
         self.cluster(name).join("before.json")
-    }
-
-    /// Removes the programs and the bundle that this machine has received, if it has no cluster.
-    pub fn remove_unused_cache(&self) -> Result<(), LocalError> {
-        if self.clusters().is_empty() && self.state.join(RECEIVED).exists() {
-            disk::remove(&self.state.join(RECEIVED))?;
-            disk::remove_if_empty(&self.state)?;
-        }
-        Ok(())
     }
 
     pub fn clusters(&self) -> Vec<String> {

@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use crate::cluster::ClusterHandle;
 use crate::driver::{Driver, DriverError, NodeId};
-use crate::status::{TIMEOUT, within};
+use crate::query::{TIMEOUT, within};
 
 /// A new member of etcd allocates two files for its write-ahead log.
 pub const ETCD_LOGS: u64 = 128 * MIB;
@@ -26,21 +26,6 @@ pub struct DiskReport {
     pub level: Level,
     /// Whether etcd and the containers are on it, and not only volumes or backups.
     pub has_nodes: bool,
-}
-
-/// Measures the file system of a directory of this machine. If it does not exist yet, that of its nearest parent.
-pub fn measure(directory: &Utf8Path) -> io::Result<Disk> {
-    let path = camino::absolute_utf8(directory)?;
-    let existing = path.ancestors().find(|path| path.exists()).unwrap_or(&path);
-    let (device, space) = (fs_err::metadata(existing)?.dev(), rustix::fs::statvfs(existing.as_std_path())?);
-    Ok(Disk {
-        machine: None,
-        path: path.into(),
-        device,
-        capacity: space.f_blocks * space.f_frsize,
-        available: space.f_bavail * space.f_frsize,
-        available_inodes: (space.f_files > 0).then_some(space.f_favail),
-    })
 }
 
 /// Returns the disks with nodes, volumes and backups, each once. Those that do not answer are left out.

@@ -16,7 +16,8 @@ pub use rehearsal::{Rehearsal, rehearse};
 
 use crate::api;
 use crate::cluster::ClusterHandle;
-use crate::status::{self, Report, TIMEOUT, list, within};
+use crate::query::{TIMEOUT, within};
+use crate::status::{self, Report, list};
 
 #[derive(Debug, thiserror::Error)]
 pub enum UpgradeError {

@@ -35,24 +35,6 @@ pub fn names(directory: &Utf8Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// Returns the bytes that a volume takes on its disk. Files may vanish meanwhile.
-pub fn size(volume: &Utf8Path) -> io::Result<u64> {
-    let (mut paths, mut bytes) = (vec![PathBuf::from(volume)], 0);
-    while let Some(path) = paths.pop() {
-        let counted = fs::symlink_metadata(&path).and_then(|file| {
-            bytes += file.blocks() * 512;
-            if file.is_dir() {
-                for entry in fs::read_dir(&path)? {
-                    paths.push(entry?.path());
-                }
-            }
-            Ok(())
-        });
-        counted.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
-    }
-    Ok(bytes)
-}
-
 /// A bound volume of the StorageClass.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Claimed {

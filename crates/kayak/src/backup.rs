@@ -21,6 +21,7 @@ use time::OffsetDateTime;
 use crate::configuration::read;
 use crate::context::Context;
 use crate::error::CommandError;
+use crate::passphrase::ask_passphrase;
 
 /// The directory of a backup with the volumes, `NODE.tar` each.
 pub const VOLUMES: &str = "volumes";
@@ -135,14 +136,4 @@ pub fn new_passphrase(file: Option<&Utf8Path>) -> Result<Secret, CommandError> {
         );
     }
     Ok(passphrase)
-}
-
-pub fn ask_passphrase(prompt: &str) -> Result<Secret, CommandError> {
-    let terminal = console::Term::stderr();
-    if !terminal.is_term() {
-        return Err(CommandError::usage("there is no terminal to ask for a passphrase")
-            .hint("use `--passphrase-file FILE`"));
-    }
-    terminal.write_str(prompt)?;
-    Ok(Secret::new(terminal.read_secure_line()?))
 }

@@ -6,11 +6,10 @@ use std::process::ExitCode;
 use clap::error::ErrorKind;
 use clap::{ArgMatches, FromArgMatches as _, Parser, Subcommand};
 
-use crate::commands;
 use crate::context::Context;
 use crate::error::CommandError;
 use crate::report::Output;
-use crate::{disks, help};
+use crate::{commands, disks, help, lock};
 
 /// Turns Linux machines into a self-hosted Kubernetes cluster
 #[derive(Parser)]
@@ -109,7 +108,9 @@ enum Command {
 impl Cli {
     /// Parses the arguments of this process. Exits after `--help` and on errors.
     pub fn of_process() -> Self {
-        Self::parse(std::env::args_os().collect()).unwrap_or_else(|error| error.exit())
+        let cli = Self::parse(std::env::args_os().collect()).unwrap_or_else(|error| error.exit());
+        lock::COMMAND.get_or_init(|| command_without_arguments(std::env::args_os().collect()));
+        cli
     }
 
     /// Parses a command that kayak suggests, such as `kayak up`, for the cluster and output of this process.
@@ -194,13 +195,7 @@ impl Cli {
     }
 }
 
-/// Returns the command of this process without arguments, such as `kayak node reboot`.
-pub fn command_of_process() -> String {
-    command_without_arguments(std::env::args_os().collect())
-}
-
 fn command_without_arguments(arguments: Vec<OsString>) -> String {
-    // Parsing fails in unit tests.
     let matches = help::command().try_get_matches_from(for_kubectl(arguments)).ok();
     let words = matches.as_ref().map(subcommands).unwrap_or_default();
     ["kayak"].into_iter().chain(words).collect::<Vec<_>>().join(" ")

@@ -8,8 +8,9 @@ use kayak_core::disk::{self, Disk, Level};
 use kayak_core::paths::DISK_RESERVE;
 use kayak_core::plan::ContainerState;
 use kayak_engine::asset_dir;
-use kayak_engine::disks::{measure, of_cluster};
+use kayak_engine::disks::of_cluster;
 use kayak_engine::driver::{FileContent, NodeFile, NodeId};
+use kayak_engine::host::measure_disk;
 
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
@@ -19,12 +20,12 @@ const INTERVAL: Duration = Duration::from_millis(20);
 
 /// Refuses to write this many bytes to a directory of this machine. `purpose` completes "to …".
 pub fn require(purpose: &str, directory: &Utf8Path, bytes: u64) -> Result<(), CommandError> {
-    Ok(disk::require(purpose, &[(measure(directory)?, bytes)])?)
+    Ok(disk::require(purpose, &[(measure_disk(directory)?, bytes)])?)
 }
 
 /// Fails if a write of unknown size has used up the space that it may take.
 pub fn require_more(purpose: &str, directory: &Utf8Path) -> Result<(), CommandError> {
-    let disk = measure(directory)?;
+    let disk = measure_disk(directory)?;
     if disk.fits(0) {
         return Ok(());
     }
@@ -52,7 +53,8 @@ pub async fn writing<T>(
 
 /// Names each full disk of kayak's directories and of the chosen cluster.
 pub fn full(cx: &Context) -> Vec<String> {
-    let mut disks: Vec<_> = [&cx.dirs.state, &cx.dirs.cache].into_iter().flat_map(|it| measure(it)).collect();
+    let mut disks: Vec<_> =
+        [&cx.dirs.state, &cx.dirs.cache].into_iter().flat_map(|it| measure_disk(it)).collect();
     let cluster =
         cx.cluster_name().ok().and_then(|name| asset_dir::read_cluster(&cx.dirs.assets(&name)).ok()?);
     // The driver is that of the cluster only if the command has chosen it.
@@ -70,7 +72,7 @@ pub fn full(cx: &Context) -> Vec<String> {
 
 /// Releases the reserve of this machine's stopped nodes on a full disk, so that they can start. Agents release that of running nodes.
 pub fn release_reserves(cx: &Context, cluster: &Cluster) {
-    if cx.machines().is_some() || !measure(&cx.dirs.state).is_ok_and(|disk| disk.is_exhausted()) {
+    if cx.machines().is_some() || !measure_disk(&cx.dirs.state).is_ok_and(|disk| disk.is_exhausted()) {
         return;
     }
     let release = async |node: NodeId| {

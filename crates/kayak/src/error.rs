@@ -1,5 +1,8 @@
 //! Turns errors into messages with hints, and into exit codes.
 
+mod images;
+mod machines;
+
 use std::error::Error;
 use std::process::ExitCode;
 
@@ -126,7 +129,7 @@ fn advise(error: &(dyn Error + Send + Sync + 'static)) -> (Kind, Vec<String>) {
     if error.is::<NoSpace>() || matches!(error.downcast_ref(), Some(MembersError::NoSpace(_))) {
         return (Kind::Usage, vec!["free space on that disk; nothing was changed".into()]);
     }
-    if let Some(advice) = crate::machines::advice(error) {
+    if let Some(advice) = machines::advice(error) {
         return advice;
     }
     if matches!(error.downcast_ref(), Some(ResolveError::AllDemoted(_))) {
@@ -167,7 +170,7 @@ fn advise(error: &(dyn Error + Send + Sync + 'static)) -> (Kind, Vec<String>) {
         return (Kind::Usage, vec![hint.into()]);
     }
     if let Some(ImageError::Unusable { source, .. }) = error.downcast_ref() {
-        return (Kind::Usage, vec![crate::commands::image::remedy(source), "nothing was loaded".into()]);
+        return (Kind::Usage, vec![images::remedy(source), "nothing was loaded".into()]);
     }
     if error.is::<ForeignBundle>() {
         return (Kind::Usage, ForeignBundle::hints());

@@ -6,14 +6,17 @@
 use std::fs::{DirBuilder, Permissions, TryLockError};
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::sync::OnceLock;
 use std::time::SystemTime;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use fs_err::{self as fs, File, OpenOptions};
 use kayak_engine::dirs::{Dirs, RUN};
 
-use crate::cli;
 use crate::error::CommandError;
+
+/// The command of this process without arguments, which may contain a token.
+pub static COMMAND: OnceLock<String> = OnceLock::new();
 
 /// The kernel releases the lock when the process exits, even if it is killed.
 #[derive(Debug)]
@@ -75,10 +78,10 @@ fn open_private(path: &Utf8Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Writes the holder's PID and command. Arguments are left out: they may contain a token.
+/// Writes the holder's PID and command.
 fn write_holder(file: &mut File) -> io::Result<()> {
     file.set_len(0)?;
-    write!(file, "{}\n{}\n", std::process::id(), cli::command_of_process())
+    write!(file, "{}\n{}\n", std::process::id(), COMMAND.get().map_or("kayak", String::as_str))
 }
 
 fn refusal(cluster: &str, file: &mut File) -> CommandError {

@@ -21,6 +21,7 @@ mod joined;
 mod kubectl;
 mod lock;
 mod machines;
+mod passphrase;
 mod plan;
 mod preflight;
 mod report;

@@ -9,7 +9,7 @@ use kayak_engine::cluster::ClusterHandle;
 use kayak_engine::reconcile::{Decision, decide};
 use serde::{Deserialize, Serialize};
 
-pub use self::view::{edited, print};
+pub use self::view::print;
 use crate::args::ConfigArgs;
 use crate::configuration::{Configuration, Rendering};
 use crate::context::Context;

@@ -8,7 +8,7 @@ use kayak_core::cluster::Cluster;
 use kayak_core::plan::ContainerState;
 use kayak_core::preflight::{DEVICE_MISSING, Finding, PATH_MISSING, Severity};
 use kayak_engine::driver::NodeId;
-use kayak_engine::preflight::is_root;
+use kayak_engine::host::is_root;
 use serde_json::json;
 
 use crate::context::{Context, block_on};

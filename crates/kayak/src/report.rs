@@ -1,5 +1,6 @@
 //! Prints data to stdout, and everything else to stderr.
 
+pub mod edit;
 mod progress;
 
 use std::io::{IsTerminal as _, Write as _};

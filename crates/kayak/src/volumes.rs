@@ -2,6 +2,7 @@
 
 use kayak_engine::cluster::ClusterHandle;
 use kayak_engine::driver::{Driver, NodeId, WrittenPath};
+use kayak_engine::host::size_on_disk;
 use kayak_engine::volumes;
 
 use crate::context::{Context, block_on};
@@ -42,7 +43,7 @@ async fn print_node(driver: &dyn Driver, node: &NodeId) -> Result<(), CommandErr
             }
             let claim = name.strip_prefix("pvc-").and_then(|it| it.split_once('_'));
             let claim = claim.map_or_else(|| name.clone(), |(_, claim)| claim.replace('_', "/"));
-            report::note(&format!("  {claim} ({})", megabytes(volumes::size(&directory.join(name))?)));
+            report::note(&format!("  {claim} ({})", megabytes(size_on_disk(&directory.join(name))?)));
         }
     }
     for (index, WrittenPath { path, bytes }) in driver.written(node).await?.into_iter().enumerate() {

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use super::client::StatusResponse;
 use super::{Client, ClientError, Credentials, LocalMember, alarms, disk_notice};
-use crate::agent::{self, AgentError};
+use crate::config::{self, ConfigError};
 use crate::disk::measure;
 use crate::files;
 
@@ -31,7 +31,7 @@ pub enum MembersError {
     #[error(transparent)]
     File(#[from] io::Error),
     #[error(transparent)]
-    Config(#[from] AgentError),
+    Config(#[from] ConfigError),
     #[error(transparent)]
     NoSpace(#[from] NoSpace),
     #[error("no member of etcd is healthy: {0}")]
@@ -91,7 +91,7 @@ impl Members {
 
     /// Inside a controller: returns the members, and how many of them come before this node by name.
     pub fn of_node() -> Result<(Self, usize), MembersError> {
-        let config = agent::read(NODE_CONFIG.as_ref())?;
+        let config = config::read(NODE_CONFIG.as_ref())?;
         let controller = config.controller.ok_or_else(|| io::Error::other("this node is no controller"))?;
         let members = LocalMember::new(&config.name, &controller.etcd).with_others()?;
         let rank = members.0.iter().filter(|(node, _)| *node < config.name).count();

@@ -11,15 +11,15 @@ use tokio::time::timeout;
 
 use super::monitor::{member_status, voter_status};
 use super::{Client, Controllers, LocalMember};
-use crate::agent::{self, AgentError};
+use crate::config::{self, ConfigError};
 use crate::files;
 
 /// Shorter than the timeout of `kayak look`, so that a dead member does not hide the others.
 const TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Returns the members by node, none on a worker. An agent reports the member of its own node.
-pub(crate) async fn remote(config: &Path) -> Result<BTreeMap<String, MemberStatus>, AgentError> {
-    let config = agent::read(config)?;
+pub(crate) async fn remote(config: &Path) -> Result<BTreeMap<String, MemberStatus>, ConfigError> {
+    let config = config::read(config)?;
     let Some(controller) = config.controller else { return Ok(BTreeMap::new()) };
     let local = LocalMember::new(&config.name, &controller.etcd);
     // The configured controllers are on this machine, unless this machine joined.

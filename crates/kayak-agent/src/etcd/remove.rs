@@ -9,7 +9,7 @@ use kayak_core::chain::chain;
 use kayak_core::node::EtcdClient;
 
 use super::{Client, ClientError, LocalMember, Member};
-use crate::agent::{self, AgentError};
+use crate::config::{self, ConfigError};
 
 /// etcd refuses a removal with these words until the members that stay have been connected for 5 s (`HealthInterval`).
 const UNHEALTHY: &str = "unhealthy cluster";
@@ -18,7 +18,7 @@ const CONNECTED_AFTER: Duration = Duration::from_secs(8);
 #[derive(Debug, thiserror::Error)]
 pub enum RemoveError {
     #[error(transparent)]
-    Config(#[from] AgentError),
+    Config(#[from] ConfigError),
     #[error("this node has no etcd member, because it is not a controller")]
     NotController,
     #[error("failed to read the addresses of the other controllers")]
@@ -105,14 +105,14 @@ async fn remove_member(client: &Client, node: &str, id: u64) -> Result<(), Remov
 
 /// Fails if the other members would lose their quorum without the member of `node`.
 pub async fn may_be_removed(config: &Path, node: &str) -> Result<(), RemoveError> {
-    let controller = agent::read(config)?.controller.ok_or(RemoveError::NotController)?;
+    let controller = config::read(config)?.controller.ok_or(RemoveError::NotController)?;
     check_removal(node, &controller.etcd).await.map(drop)
 }
 
 /// Removes the member of `node` through this node's. Succeeds if there is none. etcd refuses if the others would lose
 /// their quorum.
 pub async fn remove(config: &Path, node: &str) -> Result<(), RemoveError> {
-    let config = agent::read(config)?;
+    let config = config::read(config)?;
     let controller = config.controller.ok_or(RemoveError::NotController)?;
     let client = LocalMember::new(&config.name, &controller.etcd).client();
     let members = client.members().await.map_err(RemoveError::List)?;

@@ -3,7 +3,6 @@
 //! Each agent prepares the node when it starts, so that all steps may be repeated.
 
 mod cgroups;
-mod demoted;
 mod files;
 mod memory;
 mod mounts;
@@ -20,7 +19,6 @@ pub(crate) fn run(config: &NodeConfig) -> io::Result<()> {
     mounts::prepare()?;
     cgroups::prepare()?;
     files::prepare(config)?;
-    demoted::prepare(config)?;
     memory::prepare()?;
     sysctls::prepare(&config.sysctls)
 }

@@ -24,9 +24,9 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::credentials::{Credentials, CredentialsError};
-use crate::agent::{self, AgentError};
 use crate::checkpoint::LEAVING;
 use crate::cluster::{self, ApiError, ClusterError};
+use crate::config::{self, ConfigError};
 use crate::etcd::{self, MemberFiles, RemoveError, manifest_path};
 use crate::raw::Raw;
 use crate::status::StatusStore;
@@ -43,7 +43,7 @@ const CHANGE: &str = "change the list of controllers";
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RoleChangeError {
     #[error(transparent)]
-    Config(AgentError),
+    Config(ConfigError),
     #[error(transparent)]
     Credentials(CredentialsError),
     #[error(transparent)]
@@ -201,7 +201,7 @@ impl<'a> RoleChange<'a> {
     }
 
     fn controller_config(&self) -> Result<NodeConfig, RoleChangeError> {
-        agent::parse(Path::new(&self.candidate.config_file)).map_err(RoleChangeError::Config)
+        config::parse(Path::new(&self.candidate.config_file)).map_err(RoleChangeError::Config)
     }
 
     fn credentials(&self, config: &NodeConfig) -> Credentials {

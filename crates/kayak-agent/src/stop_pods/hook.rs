@@ -12,7 +12,7 @@ use kayak_core::paths::NODE_CONFIG;
 use kayak_cri::RuntimeClient;
 use kayak_cri::v1::{Container, ExecSyncRequest, PodSandboxStatusRequest};
 
-use crate::agent;
+use crate::config;
 use crate::http_client::Connection;
 
 // Annotations of containers, in JSON.
@@ -54,7 +54,7 @@ async fn pod_address(runtime: &mut RuntimeClient, container: &Container) -> Resu
     match status.and_then(|status| status.network).filter(|network| !network.ip.is_empty()) {
         Some(network) => Ok(network.ip),
         // The pod is on the node's network.
-        None => Ok(agent::read(NODE_CONFIG.as_ref())?.address.to_string()),
+        None => Ok(config::read(NODE_CONFIG.as_ref())?.address.to_string()),
     }
 }
 

@@ -6,7 +6,7 @@ use super::flags::{STRONG_CIPHERS, flags};
 use super::spec::{Component, Entry, Env, HostDir, Workload, instance_probes};
 use crate::cluster::Cluster;
 use crate::config::PodSecurity;
-use crate::instance::PLACEHOLDER;
+use crate::instance::{PLACEHOLDER, POD_UID};
 use crate::names::KUBE_APISERVER;
 use crate::object::to_yaml;
 use crate::paths::secret_dir;
@@ -113,7 +113,7 @@ pub(super) fn component(cluster: &Cluster, keys: &KeyStore) -> Result<Component,
         entry: Some(Entry::instance(entry)),
         secrets: secrets(keys, cluster.config.pod_security)?,
         host_dirs: vec![HostDir { name: "audit", path: "/var/log/kubernetes", writable: true }],
-        env: vec![Env::Field("POD_UID", "metadata.uid")],
+        env: vec![Env::Field(POD_UID, "metadata.uid")],
         probes: instance_probes(KUBE_APISERVER, API_PORT, API_SERVER_NAME, "/readyz"),
         cpu: 200,
         memory: 256,

@@ -1,11 +1,11 @@
 use super::elected;
 use super::spec::Component;
 use crate::cluster::Cluster;
-use crate::join::minor;
 use crate::names::KUBE_CONTROLLER_MANAGER;
 use crate::paths::secret_dir;
 use crate::pki::{Authority, KeyStore, MissingKey, Secret};
 use crate::ports::CONTROLLER_MANAGER_PORT;
+use crate::version::minor;
 
 /// The controllers that start the self-hosted control plane. The other thirty would list and watch their objects just
 /// when the API is busiest, and end seconds later.

@@ -3,7 +3,7 @@
 use super::flags::{STRONG_CIPHERS, flags};
 use super::spec::{Component, Entry, Env, Workload, instance_probes};
 use crate::cluster::Cluster;
-use crate::instance::PLACEHOLDER;
+use crate::instance::{PLACEHOLDER, POD_UID};
 use crate::kubeconfig;
 use crate::paths::secret_dir;
 use crate::pki::{Authority, KeyStore, MissingKey, Secret};
@@ -50,7 +50,7 @@ pub(super) fn component(
     Ok(Component {
         entry: Some(Entry::after_api(&file("ca.crt"))),
         secrets,
-        env: vec![Env::Field("POD_UID", "metadata.uid")],
+        env: vec![Env::Field(POD_UID, "metadata.uid")],
         probes: instance_probes(name, port, name, "/healthz"),
         ..Component::new(
             name,

@@ -4,10 +4,10 @@ use camino::Utf8PathBuf;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::S3_SCHEME;
 use super::is_default;
 use super::path::Path;
 use super::problem::Problem;
-use crate::backup::S3_SCHEME;
 use crate::duration;
 
 /// Backups that the control-plane nodes make by themselves.

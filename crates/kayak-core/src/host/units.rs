@@ -7,6 +7,7 @@ use serde_json::json;
 
 use crate::cluster::{Cluster, Joined, Node};
 use crate::component::{STRONG_CIPHERS, set_flags};
+use crate::disk::{EVICTION_BYTES, EVICTION_INODES};
 use crate::names::KUBELET;
 use crate::node::{Health, Unit};
 use crate::object::{merge, to_yaml};
@@ -19,10 +20,6 @@ use crate::profile::GOGC;
 use crate::registry;
 
 const CONTAINERD_CONFIG: &str = "/etc/kubernetes/containerd/config.toml";
-/// The kubelet evicts pods if less than this percentage of a disk is free.
-pub(crate) const EVICTION_BYTES: u64 = 3;
-/// The same for inodes.
-pub(crate) const EVICTION_INODES: u64 = 2;
 
 pub(super) fn units(cluster: &Cluster, node: &Node) -> Vec<Unit> {
     vec![containerd_unit(cluster), kubelet_unit(cluster, node)]

@@ -11,7 +11,6 @@ mod token;
 pub use machine_settings::{ForeignSettings, MachineSettings};
 pub use record::{InvalidName, Record, node_name, records};
 pub use reserved::{InvalidAddress, Reserved, node_address};
-pub(crate) use skew::minor;
 pub use skew::{CLOCK_SKEW, Skew, clocks_differ, skew};
 pub use takeover::{ClusterCopy, CopyError, managers};
 pub use token::{CaHash, InvalidToken, Token, TokenTerms, join_line, secret_id};

@@ -1,5 +1,7 @@
 //! Limits for the differences between two machines: their clocks, and their versions of Kubernetes.
 
+use crate::version::minor;
+
 /// In seconds.
 pub const CLOCK_SKEW: i64 = 60;
 /// The number of minor versions that a kubelet may be behind the API server.
@@ -30,12 +32,6 @@ pub fn skew(kubelet: &str, api: &str) -> Result<(), Skew> {
     } else {
         Ok(())
     }
-}
-
-/// Major and minor version of `v1.36.3`.
-pub(crate) fn minor(version: &str) -> Option<(u32, u32)> {
-    let mut parts = version.strip_prefix('v')?.split('.');
-    Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
 }
 
 /// Returns by how many seconds the own clock is ahead, if the clocks differ too much.

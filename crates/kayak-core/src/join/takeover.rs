@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{MachineSettings, minor};
+use super::MachineSettings;
 use crate::cluster::{Cluster, Images, MachineFacts, ResolveError};
 use crate::config::{Config, ConfigError, Role};
 use crate::object::to_yaml;
 use crate::pki::KeyStore;
+use crate::version::minor;
 
 /// What a controller needs beside the keys to render the cluster's assets. It is among the
 /// [shared secrets](crate::shared_secrets), so it has no `Debug`.

@@ -12,10 +12,10 @@ use super::{recover, role};
 use crate::cluster::{Node, Role};
 use crate::host::is_of_units;
 use crate::join::control::MEMBER_FILE;
-use crate::join::minor;
 use crate::names::{ETCD, INVITATION_CONFIG_MAP, KUBE_APISERVER, LEADER_ELECTED};
 use crate::object::ObjectId;
 use crate::paths::{MANIFEST_DIR, NODE_CONFIG, SECRETS_DIR};
+use crate::version::minor;
 
 /// Workloads that change together, in this order. All others follow. Kubernetes supports no component that is newer than
 /// its API server.

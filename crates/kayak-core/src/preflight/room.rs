@@ -2,7 +2,7 @@
 
 use super::{Directory, Findings, Machine, Memory};
 use crate::cluster::{Cluster, Node, Role};
-use crate::host::{EVICTION_BYTES, EVICTION_INODES};
+use crate::disk::{EVICTION_BYTES, EVICTION_INODES};
 
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;

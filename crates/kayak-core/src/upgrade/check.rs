@@ -7,10 +7,11 @@ use serde_json::Value;
 
 use super::{Change, Running, UNHEALTHY, joined};
 use crate::disk::{self, GIB};
-use crate::join::{minor, skew};
+use crate::join::skew;
 use crate::names::{KUBE_APISERVER, KUBELET};
 use crate::object::list;
 use crate::preflight::{Finding, Findings};
+use crate::version::minor;
 
 /// How many things one line lists.
 const LISTED: usize = 5;

@@ -22,12 +22,14 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::event::Listener;
 
+mod cluster_spec;
 mod file;
 mod leftovers;
 pub mod local;
 pub mod machines;
 mod storage;
 
+pub use self::cluster_spec::cluster_spec;
 pub(crate) use self::file::Base64;
 pub use self::file::{FileContent, NodeFile};
 pub use self::leftovers::{Comparison, Kind, Leftover, Thing};

@@ -15,7 +15,8 @@ use rustix::mount::{
     fsmount, fsopen,
 };
 
-use super::{fact, is_root, mount_of};
+use super::{fact, mount_of};
+use crate::host::is_root;
 
 /// If the directory does not exist yet, inspects its nearest parent.
 pub(super) fn look(path: &Utf8Path, mounts: &io::Result<String>) -> Fact<Directory> {

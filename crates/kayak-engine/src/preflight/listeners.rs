@@ -9,8 +9,8 @@ use kayak_core::ports::AT_ADDRESS;
 use kayak_core::preflight::on_loopback;
 use kayak_core::sockets::{Listener, Owner, SocketProcess, SocketRow, listeners};
 
-use super::is_root;
 use crate::driver::local::paths;
+use crate::host::is_root;
 
 /// Skips the listeners of the cluster itself, which may be running.
 pub(super) fn look(cluster: &str) -> io::Result<Vec<SocketRow>> {

@@ -24,6 +24,7 @@ pub(crate) use self::network::routes;
 use crate::dirs::Dirs;
 use crate::driver::local::disk::mounts;
 use crate::driver::local::{command, oci, paths};
+use crate::host::is_root;
 
 /// The programs of this machine that the driver runs.
 const PROGRAMS: [&str; 5] = ["chroot", "mount", "nsenter", "sh", "unshare"];
@@ -42,10 +43,6 @@ const KUBELETS: [&str; 5] = ["k0s", "k3s-server", "kubelet", "kubelite", "rke2"]
 
 /// Time daemons besides systemd-timesyncd, and the commands that query them.
 const TIME_DAEMONS: [(&str, &str); 2] = [("chronyd", "chronyc tracking"), ("ntpd", "ntpq -c rv")];
-
-pub fn is_root() -> bool {
-    rustix::process::geteuid().is_root()
-}
 
 /// Skips everything that belongs to this cluster already.
 pub async fn look_at_machine(cluster: &Cluster, dirs: &Dirs) -> Machine {

@@ -15,8 +15,8 @@ use rustix::io::Errno;
 use rustix::net::netlink::NETFILTER;
 
 use super::{fact, listeners, setting, survivor};
-use crate::cluster::cluster_spec;
 use crate::dirs::Dirs;
+use crate::driver::cluster_spec;
 use crate::driver::local::cgroup::Hierarchies;
 use crate::driver::local::{LocalError, network as names, paths};
 use crate::netlink::{Message, Netlink, attribute, attributes, nested, number, text};
@@ -252,7 +252,7 @@ mod tests {
     #[test]
     fn kernel_features_are_detected() {
         let answers = ["bridge", "no-such-kind"].map(supports_link);
-        if crate::preflight::is_root() {
+        if crate::host::is_root() {
             assert_eq!(answers, [Fact::Known(true), Fact::Known(false)]);
             assert_eq!(supports_nftables(), Fact::Known(true));
             let has = |name| names::firewall::has_expression(name).unwrap();

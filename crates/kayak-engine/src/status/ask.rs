@@ -26,10 +26,9 @@ use crate::api;
 use crate::cluster::ClusterHandle;
 use crate::disks::{self, DiskReport};
 use crate::driver::{Driver, NetworkReport, NodeId};
+use crate::query::{TIMEOUT, within};
 
 const STATE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Longer than the timeouts inside a node, so that the node can report which of its parts is silent.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
 const PARALLEL_NODES: usize = 32;
 
 #[derive(Debug, Clone)]
@@ -237,18 +236,6 @@ fn map<T, U>(fact: Fact<T>, change: impl FnOnce(T) -> U) -> Fact<U> {
     match fact {
         Fact::Known(fact) => Fact::Known(change(fact)),
         Fact::Unknown(reason) => Fact::Unknown(reason),
-    }
-}
-
-pub(crate) async fn within<T>(
-    peer: &str,
-    timeout: Duration,
-    request: impl Future<Output = Result<T, String>>,
-) -> Fact<T> {
-    match tokio::time::timeout(timeout, request).await {
-        Ok(Ok(answer)) => Fact::Known(answer),
-        Ok(Err(reason)) => Fact::Unknown(format!("failed to query {peer}: {reason}")),
-        Err(_) => Fact::Unknown(format!("{peer} did not answer within {} s", timeout.as_secs())),
     }
 }
 

@@ -52,8 +52,8 @@ use crate::check;
 use crate::cluster::ClusterHandle;
 use crate::diagnose;
 use crate::disks::DiskReport;
+pub(crate) use ask::list;
 use ask::{Answers, ApiAnswer};
-pub(crate) use ask::{TIMEOUT, list, within};
 pub(crate) use problems::{PROBE, serves, write};
 
 #[derive(Debug, Clone, PartialEq, Serialize)]

@@ -12,10 +12,11 @@ use kayak_core::host_paths::{is_unlisted, setting};
 use kayak_core::plan::Fact;
 use serde_json::Value;
 
-use super::ask::{Answers, list, within};
+use super::ask::{Answers, list};
 use super::problems::{items, names, pod_name};
 use crate::cluster::ClusterHandle;
 use crate::driver::MountReport;
+use crate::query::within;
 
 /// These queries follow the others, and a NAS that is off does not answer at all.
 const TIMEOUT: Duration = Duration::from_secs(1);

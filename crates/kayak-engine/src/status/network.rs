@@ -11,9 +11,10 @@ use kayak_core::fix::Fix;
 use kayak_core::look::Probes;
 use kayak_core::plan::Fact;
 
-use super::ask::{Answers, TIMEOUT, within};
+use super::ask::Answers;
 use super::problems::Problem;
 use crate::driver::{Driver, NetworkFault, NetworkReport};
+use crate::query::{TIMEOUT, within};
 
 pub(super) async fn ask(driver: &Arc<dyn Driver>, cluster: &str) -> Fact<NetworkReport> {
     within("the driver", TIMEOUT, async { driver.network(cluster).await.map_err(|error| chain(&error)) })

@@ -11,9 +11,10 @@ use kayak_core::plan::Fact;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::ask::{ApiAnswer, TIMEOUT, list, within};
+use super::ask::{ApiAnswer, list};
 use super::rejected::{self, Admission};
 use super::servers;
+use crate::query::{TIMEOUT, within};
 
 /// The lease that `kayak status` writes to find out whether the API takes writes. A machine that joined may only write that
 /// of its node.

@@ -9,9 +9,10 @@ use kayak_core::object::Object;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use super::ask::{ApiAnswer, TIMEOUT};
+use super::ask::ApiAnswer;
 use super::problems::{Problem, items, text};
 use super::servers::Server;
+use crate::query::TIMEOUT;
 use crate::webhooks::{HOLD, is_held, judge_pod, suspended};
 
 #[derive(Debug, Clone, Default)]

@@ -4,8 +4,9 @@ use kayak_core::cause;
 use serde_json::{Map, Value};
 use tokio::time::timeout;
 
-use super::ask::{ApiAnswer, TIMEOUT};
+use super::ask::ApiAnswer;
 use super::problems::{serves, text};
+use crate::query::TIMEOUT;
 
 /// A Service without a ready pod.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -12,9 +12,10 @@ use kayak_core::object::{Object, ObjectId};
 use kayak_core::plan::{Edit, Fact, ObjectSeen};
 use serde_json::Value;
 
-use super::ask::{ApiAnswer, within};
+use super::ask::ApiAnswer;
 use super::checks::{Finding, REJECTED};
 use crate::api;
+use crate::query::within;
 use crate::rollout::{Verdict, rolled_out, skipped_nodes};
 
 /// DaemonSets and Deployments of `kube-system` by kind and name.

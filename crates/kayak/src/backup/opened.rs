@@ -14,11 +14,12 @@ use kayak_engine::asset_dir;
 use kayak_engine::disks::ETCD_LOGS;
 use kayak_engine::sandbox::{SNAPSHOT, Sandbox};
 
-use super::{S3Args, VOLUMES, ask_passphrase, read_secret};
+use super::{S3Args, VOLUMES, read_secret};
 use crate::configuration::read_bytes;
 use crate::context::{Context, images};
 use crate::disks;
 use crate::error::CommandError;
+use crate::passphrase::ask_passphrase;
 use crate::report::Progress;
 
 const PURPOSE: &str = "unpack the backup";

@@ -10,9 +10,10 @@ use kayak_engine::asset_dir;
 use kayak_engine::driver::machines::{CHECKOUT, Record};
 use serde_json::json;
 
-use crate::backup::{ask_passphrase, new_passphrase, read_secret};
+use crate::backup::{new_passphrase, read_secret};
 use crate::context::Context;
 use crate::error::CommandError;
+use crate::passphrase::ask_passphrase;
 use crate::preflight::require_root;
 use crate::session::require_own;
 use crate::{atomic_write, report};

@@ -8,7 +8,7 @@ use kayak_core::plan::{ContainerState, Fact};
 use kayak_core::shutdown::StopMode;
 use kayak_engine::cluster::ClusterHandle;
 use kayak_engine::driver::{Comparison, Leftover, NodeId};
-use kayak_engine::preflight::is_root;
+use kayak_engine::host::is_root;
 use kayak_engine::{asset_dir, remote, shutdown};
 use serde_json::json;
 

@@ -16,6 +16,7 @@ use similar::TextDiff;
 
 use crate::context::Context;
 use crate::error::CommandError;
+use crate::report::edit::{edited, or_nothing};
 use crate::report::{self, Output};
 
 #[derive(Serialize)]
@@ -158,17 +159,6 @@ pub(super) async fn text(
         view.no_longer_configured.iter().map(ToString::to_string).collect(),
     );
     Ok(text)
-}
-
-fn or_nothing(value: Option<&String>) -> &str {
-    value.map_or("nothing", String::as_str)
-}
-
-/// Describes an edit of an object.
-pub fn edited(id: &ObjectId, edit: &Edit) -> String {
-    let Change { field, from, to } = &edit.change;
-    let by = edit.by.as_ref().map(|by| format!(", by `{by}`")).unwrap_or_default();
-    format!("{id} {field} is {} instead of {}{by}", or_nothing(from.as_ref()), or_nothing(to.as_ref()))
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use owo_colors::OwoColorize as _;
 
 pub use self::transfer::TransferBar;
 use super::{Output, note};
-use crate::plan::edited;
+use crate::report::edit::edited;
 use crate::status_text::megabytes;
 
 const SPINNER: &str = "{spinner} {wide_msg}";

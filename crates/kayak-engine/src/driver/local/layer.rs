@@ -16,7 +16,7 @@ use rustix::io::Errno;
 use super::disk;
 use super::error::LocalError;
 use crate::driver::WrittenPath;
-use crate::volumes;
+use crate::host::size_on_disk;
 
 /// What kayak, containerd and the kubelet write, besides the programs of the image.
 const OWN: [&str; 17] = [
@@ -138,7 +138,7 @@ impl Layer {
             if found.is_dir() && (in_image.is_some_and(|it| it.is_dir()) || SHARED.contains(&path.as_str())) {
                 self.collect(&on_machine, &path, written)?;
             } else if has_data(on_machine.as_ref(), &found)? {
-                written.push(WrittenPath { path, bytes: volumes::size(&on_machine)? });
+                written.push(WrittenPath { path, bytes: size_on_disk(&on_machine)? });
             }
         }
         Ok(())

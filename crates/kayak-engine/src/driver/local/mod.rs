@@ -190,7 +190,7 @@ impl Driver for Local {
         let directory = directory.unwrap_or(&self.paths.state).to_owned();
         let failure = failed("inspect the disk of", directory.as_str());
         // A network file system may hang.
-        let measured = tokio::task::spawn_blocking(move || crate::disks::measure(&directory)).await;
+        let measured = tokio::task::spawn_blocking(move || crate::host::measure_disk(&directory)).await;
         measured.map_err(std::io::Error::other).flatten().map_err(failure)
     }
 

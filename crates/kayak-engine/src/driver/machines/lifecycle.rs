@@ -269,7 +269,7 @@ impl Machines {
         let cluster = self.record().cluster()?;
         // The tunnel no longer accepts the machine's packets.
         if let Some(cluster) = cluster.filter(|_| is_last) {
-            self.prepare_all(&crate::cluster::cluster_spec(&cluster)).await?;
+            self.prepare_all(&crate::driver::cluster_spec(&cluster)).await?;
         }
         Ok(())
     }

@@ -19,7 +19,8 @@ use super::record::{REPLICA, Record, Summary};
 use super::{Machine, Machines};
 use crate::dirs::Dirs;
 use crate::driver::{Cause, Unreachable};
-use crate::preflight::{interfaces, is_root};
+use crate::host::is_root;
+use crate::preflight::interfaces;
 
 #[derive(Debug, thiserror::Error)]
 pub enum MachinesError {

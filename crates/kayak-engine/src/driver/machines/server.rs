@@ -23,8 +23,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::protocol::{self, CONNECTION_WINDOW, Kind, PING, Request, SILENCE, STREAM_WINDOW};
 use super::record::{REPLICA, Record, Summary};
 use super::upload::CHUNK;
-use crate::dirs::Dirs;
-use crate::driver::local::{Local, disk};
+use crate::dirs::{Dirs, RECEIVED};
+use crate::driver::local::{Local, LocalError, disk};
 use crate::driver::{Base64, Cause, Driver, ExecIo, FileContent, NodeId};
 
 /// How long another machine may take to answer through a new tunnel.
@@ -276,4 +276,15 @@ async fn reaches(address: SocketAddr) -> bool {
         }
     }
     false
+}
+
+impl Dirs {
+    /// Removes the programs and the bundle that this machine has received, if it has no cluster.
+    pub fn remove_unused_cache(&self) -> Result<(), LocalError> {
+        if self.clusters().is_empty() && self.state.join(RECEIVED).exists() {
+            disk::remove(&self.state.join(RECEIVED))?;
+            disk::remove_if_empty(&self.state)?;
+        }
+        Ok(())
+    }
 }

@@ -13,7 +13,7 @@ use kayak_core::paths::{
 
 use crate::{checkpoint, etcd, files};
 
-pub(super) fn prepare(config: &NodeConfig) -> io::Result<()> {
+pub(crate) fn clean_up(config: &NodeConfig) -> io::Result<()> {
     let is_counted = !config.joined && Role::of_node_name(&config.name) == Some(Role::Controller);
     if !is_counted || config.controller.is_some() {
         return Ok(());
