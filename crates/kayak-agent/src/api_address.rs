@@ -3,18 +3,16 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
-use std::time::Duration;
 
-use kayak_core::chain::chain;
 use kayak_core::node::{NodeConfig, api_address_label};
 use tokio::task::JoinSet;
 
 use crate::address::{AddressError, Changes};
 use crate::netlink::{self, LinkAddress, SCOPE_HOST};
 use crate::status::StatusStore;
+use crate::runner::retry;
 
 const SUBJECT: &str = "API address";
-const RETRY: Duration = Duration::from_secs(1);
 
 /// The index of the loopback in every network namespace.
 const LOOPBACK: u32 = 1;
@@ -51,11 +49,7 @@ pub(crate) fn start(wanted: &ApiAddress, status_store: &StatusStore, tasks: &mut
 }
 
 async fn keep(wanted: ApiAddress, status_store: StatusStore) {
-    loop {
-        let Err(error) = follow(&wanted, &status_store).await;
-        status_store.trouble(SUBJECT, &format!("Pods may not reach the API: {}.", chain(&error)));
-        tokio::time::sleep(RETRY).await;
-    }
+    retry::keep(&status_store, SUBJECT, "Pods may not reach the API", || follow(&wanted, &status_store)).await;
 }
 
 async fn follow(wanted: &ApiAddress, status_store: &StatusStore) -> Result<Infallible, ApiAddressError> {

@@ -9,8 +9,13 @@ use kube::Client;
 use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
 use kube::core::Status;
 use kube::runtime::watcher;
+use k8s_openapi::api::core::v1::Node;
+use kayak_core::paths::KUBELET_KUBECONFIG;
+use kube::api::{Api, Patch, PatchParams};
+use serde_json::{Value, json};
 
 use crate::wait;
+use crate::raw::Raw;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ClusterError {
@@ -32,6 +37,8 @@ pub(crate) enum ClusterError {
         #[source]
         source: Box<kube::Error>,
     },
+    #[error("failed to annotate this node's object")]
+    Annotate(#[source] ApiError),
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -57,7 +64,7 @@ impl ApiError {
     }
 
     /// Whether the error is usual while a control plane starts or ends: no server answers, or RBAC rules are missing.
-    pub(crate) fn is_passing(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         match self {
             Self::Refused { code, .. } => matches!(code, 403 | 410 | 429 | 500..),
             Self::Request(_) => true,
@@ -118,4 +125,12 @@ async fn client_at(kubeconfig: &str, server: Option<&str>) -> Result<Client, Clu
     let config = kube::Config::from_custom_kubeconfig(parsed, &KubeConfigOptions::default()).await;
     let client = Client::try_from(config.map_err(failed)?);
     client.map_err(|source| ClusterError::Client { path: path.to_owned(), source: Box::new(source) })
+}
+
+/// Merges annotations into this node's object; null removes one.
+pub(crate) async fn annotate_node(node: &str, annotations: Value) -> Result<(), ClusterError> {
+    let nodes = Api::<Raw<Node>>::all(client(KUBELET_KUBECONFIG).await?);
+    let patch = Patch::Merge(json!({ "metadata": { "annotations": annotations } }));
+    let patched = nodes.patch(node, &PatchParams::default(), &patch).await;
+    patched.map(drop).map_err(|error| ClusterError::Annotate(error.into()))
 }

@@ -2,42 +2,23 @@
 //! when it starts.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
-use futures::StreamExt;
-use k8s_openapi::api::core::v1::ConfigMap;
-use kayak_core::chain::chain;
 use kayak_core::cluster::Moved;
 use kayak_core::names::{CONTROLLERS_CONFIG_MAP, KUBE_APISERVER};
 use kayak_core::node::NodeConfig;
-use kube::Api;
-use kube::runtime::watcher;
 use tokio::sync::watch;
 
-use crate::cluster::{self, ApiError, ClusterError};
-use crate::files;
+use crate::{files, mirror};
 use crate::load_balancer::{self, Peers};
 use crate::status::StatusStore;
 
-const RETRY: Duration = Duration::from_secs(1);
 const SUBJECT: &str = "controllers";
 const FILE_SUBJECT: &str = "controllers on disk";
 
-#[derive(Debug, thiserror::Error)]
-enum ControllersError {
-    #[error(transparent)]
-    Cluster(ClusterError),
-    #[error("failed to watch the ConfigMap `{CONTROLLERS_CONFIG_MAP}`")]
-    Watch(#[source] ApiError),
-    #[error("the watch of the ConfigMap `{CONTROLLERS_CONFIG_MAP}` ended")]
-    Ended,
-}
 
 /// Node name to the agent's frontend for its API servers.
 type Frontends = BTreeMap<String, SocketAddr>;
@@ -178,32 +159,10 @@ fn parse(data: BTreeMap<String, String>) -> (Frontends, Vec<String>) {
 
 /// Follows the ConfigMap.
 pub(crate) async fn run(kubeconfig: String, controllers: Controllers) {
-    let status_store = &controllers.status_store;
+    let mut map = mirror::config_map(&kubeconfig, CONTROLLERS_CONFIG_MAP, &controllers.status_store);
     loop {
-        let Err(error) = follow(&kubeconfig, &controllers).await;
-        let sentence = format!("New controllers are not noticed: {}.", chain(&error));
-        match &error {
-            ControllersError::Watch(source) if source.is_passing() => {
-                status_store.passing_trouble(SUBJECT, &sentence);
-            }
-            _ => status_store.trouble(SUBJECT, &sentence),
-        }
-        tokio::time::sleep(RETRY).await;
+        controllers.report(map.next().await.pop().unwrap_or_default());
     }
-}
-
-async fn follow(kubeconfig: &str, controllers: &Controllers) -> Result<Infallible, ControllersError> {
-    let client = cluster::client(kubeconfig).await.map_err(ControllersError::Cluster)?;
-    let maps: Api<ConfigMap> = Api::namespaced(client, "kube-system");
-    let mut states = pin!(watcher::watch_object(maps, CONTROLLERS_CONFIG_MAP));
-    while let Some(state) = states.next().await {
-        match state.map_err(ApiError::from) {
-            Ok(map) => controllers.report(map.and_then(|map| map.data).unwrap_or_default()),
-            Err(error) if error.is_expired() => tracing::debug!("{}", chain(&error)),
-            Err(error) => return Err(ControllersError::Watch(error)),
-        }
-    }
-    Err(ControllersError::Ended)
 }
 
 #[cfg(test)]

@@ -18,13 +18,13 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::status::StatusStore;
 use crate::tls::{Identity, TlsError, server_config};
+use crate::runner::retry::keep;
 
 /// Of each client, so that none uses up the agent's. containerd opens a few for each image.
 const CONNECTIONS: usize = 64;
 /// At the same time. A neighbour can use many addresses.
 const CLIENTS: usize = 64;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY: Duration = Duration::from_secs(1);
 
 pub(crate) type Stream = tokio_rustls::server::TlsStream<TcpStream>;
 /// Why a connection ended early. It is only logged.
@@ -47,14 +47,9 @@ impl Server {
     ) where
         F: Future<Output = Result<(), Failure>> + Send,
     {
-        loop {
-            let Err(error) = self.listen(status_store, serve.clone()).await;
-            status_store.trouble(
-                self.subject,
-                &format!("The {} cannot listen at {}: {error}.", self.subject, self.address),
-            );
-            tokio::time::sleep(RETRY).await;
-        }
+        let consequence = format!("The {} cannot listen at {}", self.subject, self.address);
+        let server = &self;
+        keep(status_store, self.subject, &consequence, move || server.listen(status_store, serve.clone())).await;
     }
 
     async fn listen<F>(

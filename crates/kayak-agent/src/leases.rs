@@ -17,8 +17,8 @@ use kube::api::{Api, PostParams};
 use crate::cluster::{self, ApiError, ClusterError};
 use crate::runtime::{self, RuntimeError};
 use crate::status::StatusStore;
+use crate::runner::retry::Retry;
 
-const RETRY: Duration = Duration::from_secs(1);
 /// Kubernetes' default duration of a lease. Leases of a single controller last longer.
 const USUAL_DURATION: Duration = Duration::from_secs(15);
 
@@ -41,6 +41,7 @@ enum LeasesError {
 /// Checks the leases whenever an API server becomes ready, and whenever an instance starts or ends.
 pub(crate) async fn run(kubeconfig: String, node: String, status_store: StatusStore) {
     let (mut checked, mut uncontested) = (None, Vec::new());
+    let mut retry = Retry::new(&status_store);
     loop {
         let is_due = |frontends: &Frontends| api_is_ready(frontends) && checked != Some(instances(frontends));
         let result = tokio::select! {
@@ -56,7 +57,7 @@ pub(crate) async fn run(kubeconfig: String, node: String, status_store: StatusSt
         // Usual at the start: the RBAC rules may not exist yet.
         if let Err(error) = result {
             tracing::debug!("leases of dead holders expire by themselves: {}", chain(&error));
-            tokio::time::sleep(RETRY).await;
+            retry.pause().await;
         }
     }
 }

@@ -59,7 +59,7 @@ pub mod status;
 pub mod stop_pods;
 mod supervise;
 mod tail;
-mod tasks;
+mod runner;
 mod tls;
 mod vip;
 pub mod volumes;

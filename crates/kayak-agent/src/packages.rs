@@ -17,7 +17,8 @@ use crate::status::StatusStore;
 use crate::{command, files};
 
 const SUBJECT: &str = "packages";
-const RETRY: Duration = Duration::from_mins(1);
+/// Each attempt downloads the lists of packages.
+const PAUSE_AFTER_FAILURE: Duration = Duration::from_mins(1);
 /// In the unpacked tree: what it was made from.
 const INSTALLED: &str = "installed.json";
 /// The directories of packages that are linked. The others have state or documents.
@@ -30,7 +31,7 @@ pub(crate) async fn run(packages: Option<Packages>, status_store: StatusStore) {
         let reason = error.to_string().lines().collect::<Vec<_>>().join("; ");
         let remedy = "Check the names in `nodes[].packages`, and that the node reaches their sources";
         status_store.trouble(SUBJECT, &format!("The node lacks Debian packages: {reason}. {remedy}."));
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(PAUSE_AFTER_FAILURE).await;
     }
     status_store.resolved(SUBJECT);
 }

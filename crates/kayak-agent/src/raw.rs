@@ -9,7 +9,6 @@ use std::marker::PhantomData;
 
 use kube::Resource;
 use kube::api::ObjectMeta;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
@@ -34,16 +33,6 @@ impl<K> Raw<K> {
 
     pub(crate) fn label(&self, name: &str) -> Option<&str> {
         self.value["metadata"]["labels"][name].as_str()
-    }
-
-    pub(crate) fn is_annotated(&self, name: &str) -> bool {
-        self.value["metadata"]["annotations"].get(name).is_some()
-    }
-}
-
-impl<K: DeserializeOwned> Raw<K> {
-    pub(crate) fn parse(&self) -> Result<K, serde_json::Error> {
-        K::deserialize(&self.value)
     }
 }
 
@@ -132,9 +121,8 @@ mod tests {
         );
         assert!(serde_json::from_str::<ObjectList<Pod>>(&list).is_err());
         let list: ObjectList<Raw<Pod>> = serde_json::from_str(&list).unwrap();
-        let parsed: Vec<_> = list.items.iter().map(|pod| (pod.name(), pod.parse().is_ok())).collect();
+        let parsed: Vec<_> = list.items.iter().map(|pod| (pod.name(), Pod::deserialize(&pod.value).is_ok())).collect();
         assert_eq!(parsed, [("broken", false), ("odd", true), ("good", true)]);
-        assert!(list.items[2].is_annotated("a") && !list.items[1].is_annotated("a"));
         assert_eq!(list.items[2].clone().into_value()["kind"], "Pod");
     }
 

@@ -1,7 +1,6 @@
 //! Scales the controller manager and the scheduler to the number of controllers, where machines may join.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::Deployment;
 use kayak_core::chain::chain;
@@ -13,9 +12,9 @@ use tokio::sync::watch;
 use crate::cluster::{self, ApiError, ClusterError};
 use crate::load_balancer::Peers;
 use crate::status::StatusStore;
+use crate::runner::retry::Retry;
 
 const SUBJECT: &str = "replicas";
-const RETRY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
 enum ReplicasError {
@@ -31,6 +30,7 @@ enum ReplicasError {
 
 /// Every controller's agent does this, with the same result.
 pub(crate) async fn run(kubeconfig: String, mut peers: watch::Receiver<Peers>, status_store: StatusStore) {
+    let mut retry = Retry::new(&status_store);
     loop {
         let count = controllers(&peers.borrow_and_update());
         match set(&kubeconfig, count).await {
@@ -42,8 +42,8 @@ pub(crate) async fn run(kubeconfig: String, mut peers: watch::Receiver<Peers>, s
             }
             Err(error) => {
                 // Usual at the start: the Deployments may not exist yet.
-                status_store.passing_trouble(SUBJECT, &format!("{}.", chain(&error)));
-                tokio::time::sleep(RETRY).await;
+                retry.report(SUBJECT, &format!("{}.", chain(&error)));
+                retry.pause().await;
             }
         }
     }

@@ -3,36 +3,24 @@
 use std::convert::Infallible;
 use std::io;
 use std::path::Path;
-use std::pin::pin;
-use std::time::Duration;
 
-use futures::StreamExt as _;
-use k8s_openapi::api::core::v1::ConfigMap;
+use  as _;
 use kayak_core::assets::Content;
-use kayak_core::chain::chain;
 use kayak_core::format::{self, FormatError};
 use kayak_core::join::Invitation;
 use kayak_core::names::{INVITATION_CONFIG_MAP, INVITATION_KEY};
 use kayak_core::paths::{INVITATION_FILE, JOINED_CLUSTER, KUBELET_KUBECONFIG};
 use kayak_core::pki::MissingKey;
-use kube::Api;
-use kube::runtime::watcher;
 
-use crate::cluster::{self, ApiError, ClusterError};
 use crate::files;
+use crate::mirror::{self, Data, Mirror};
 use crate::status::StatusStore;
+use crate::runner::retry::keep;
 
 const SUBJECT: &str = "settings";
-const RETRY: Duration = Duration::from_secs(3);
 
 #[derive(Debug, thiserror::Error)]
 enum SettingsError {
-    #[error(transparent)]
-    Cluster(ClusterError),
-    #[error("failed to watch the ConfigMap `{INVITATION_CONFIG_MAP}`")]
-    Watch(#[source] ApiError),
-    #[error("the watch of the ConfigMap `{INVITATION_CONFIG_MAP}` ended")]
-    Ended,
     #[error("failed to parse the ConfigMap `{INVITATION_CONFIG_MAP}`: another version of kayak wrote it")]
     Invitation(#[from] serde_json::Error),
     #[error("failed to parse `{JOINED_CLUSTER}`")]
@@ -44,36 +32,18 @@ enum SettingsError {
 }
 
 pub(crate) async fn run(status_store: StatusStore) {
-    loop {
-        let Err(error) = follow(&status_store).await;
-        let sentence = format!("The node keeps the cluster's former settings: {}.", chain(&error));
-        match &error {
-            SettingsError::Watch(source) if source.is_passing() => {
-                status_store.passing_trouble(SUBJECT, &sentence);
-            }
-            _ => status_store.trouble(SUBJECT, &sentence),
-        }
-        tokio::time::sleep(RETRY).await;
-    }
+    let invitation = mirror::config_map(KUBELET_KUBECONFIG, INVITATION_CONFIG_MAP, &status_store);
+    let consequence = "The node keeps the cluster's former settings";
+    keep(&status_store, SUBJECT, consequence, || follow(invitation.clone(), &status_store)).await;
 }
 
-async fn follow(status_store: &StatusStore) -> Result<Infallible, SettingsError> {
-    let client = cluster::client(KUBELET_KUBECONFIG).await.map_err(SettingsError::Cluster)?;
-    let maps: Api<ConfigMap> = Api::namespaced(client, "kube-system");
-    let mut states = pin!(watcher::watch_object(maps, INVITATION_CONFIG_MAP));
-    while let Some(state) = states.next().await {
-        match state.map_err(ApiError::from) {
-            Ok(map) => {
-                if let Some(text) = map.and_then(|map| map.data?.remove(INVITATION_KEY)) {
-                    take_over(Path::new("/"), &text)?;
-                }
-                status_store.resolved(SUBJECT);
-            }
-            Err(error) if error.is_expired() => tracing::debug!("{}", chain(&error)),
-            Err(error) => return Err(SettingsError::Watch(error)),
+async fn follow(mut invitation: Mirror<Data>, status_store: &StatusStore) -> Result<Infallible, SettingsError> {
+    loop {
+        if let Some(text) = invitation.next().await.first().and_then(|data| data.get(INVITATION_KEY)) {
+            take_over(Path::new("/"), text)?;
         }
+        status_store.resolved(SUBJECT);
     }
-    Err(SettingsError::Ended)
 }
 
 /// Writes the files that differ. The agent and its units follow them.

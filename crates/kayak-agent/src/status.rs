@@ -49,20 +49,31 @@ pub enum StatusError {
 #[derive(Debug, Clone)]
 pub(crate) struct StatusStore {
     state: Arc<watch::Sender<State>>,
+    /// The owner of the troubles that are reported through this handle.
+    reporter: Arc<str>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     status: Status,
-    /// The subjects of `status.troubles`, in the same order.
-    subjects: Vec<String>,
+    /// The subjects of `status.troubles` and their reporters, in the same order.
+    subjects: Vec<(String, Arc<str>)>,
     /// How often an API server has stopped being ready.
     failovers: usize,
 }
 
 impl StatusStore {
     pub(crate) fn new() -> Self {
-        Self { state: Arc::new(watch::Sender::new(State::default())) }
+        Self { state: Arc::new(watch::Sender::new(State::default())), reporter: Arc::default() }
+    }
+
+    pub(crate) fn for_reporter(&self, name: &str) -> Self {
+        Self { state: Arc::clone(&self.state), reporter: name.into() }
+    }
+
+    /// Removes all troubles of this reporter.
+    pub(crate) fn withdraw_troubles(&self) {
+        self.remove_troubles(|(_, reporter)| *reporter == self.reporter);
     }
 
     /// Reports what is wrong with `subject`. Replaces the earlier report about it, and logs a new one as a warning.
@@ -73,7 +84,7 @@ impl StatusStore {
     }
 
     /// As `trouble`, for what happens each time a control plane starts or stops.
-    pub(crate) fn passing_trouble(&self, subject: &str, sentence: &str) {
+    pub(crate) fn transient_trouble(&self, subject: &str, sentence: &str) {
         if self.set_trouble(subject, sentence) {
             tracing::info!(subject, "{sentence}");
         }
@@ -82,34 +93,35 @@ impl StatusStore {
     /// Returns whether the report is new.
     fn set_trouble(&self, subject: &str, sentence: &str) -> bool {
         self.change(|state| {
-            let known = state.subjects.iter().position(|known| known == subject);
+            let known = state.subjects.iter().position(|(known, _)| known == subject);
             if known.is_some_and(|at| state.status.troubles[at] == sentence) {
                 return;
             }
             state.remove_trouble(known);
-            state.subjects.push(subject.to_owned());
+            state.subjects.push((subject.to_owned(), Arc::clone(&self.reporter)));
             state.status.troubles.push(sentence.to_owned());
         })
     }
 
     pub(crate) fn resolved(&self, subject: &str) {
-        self.change(|state| {
-            let known = state.subjects.iter().position(|known| known == subject);
-            state.remove_trouble(known);
-        });
+        self.remove_troubles(|(known, _)| known == subject);
     }
 
     /// Removes the reports about all subjects with this prefix.
     pub(crate) fn resolved_all(&self, prefix: &str) {
+        self.remove_troubles(|(subject, _)| subject.starts_with(prefix));
+    }
+
+    fn remove_troubles(&self, is_selected: impl Fn(&(String, Arc<str>)) -> bool) {
         self.change(|state| {
-            while let Some(at) = state.subjects.iter().position(|subject| subject.starts_with(prefix)) {
+            while let Some(at) = state.subjects.iter().position(&is_selected) {
                 state.remove_trouble(Some(at));
             }
         });
     }
 
     pub(crate) fn is_troubled(&self, subject: &str) -> bool {
-        self.state.borrow().subjects.iter().any(|known| known == subject)
+        self.state.borrow().subjects.iter().any(|(known, _)| known == subject)
     }
 
     pub(crate) fn unit(&self, name: &str, unit: &UnitStatus) {

@@ -293,14 +293,12 @@ impl Node {
 
 /// Reads the approved addresses of nodes from the ConfigMap of configured nodes, or from that of joined ones. In its Node, a
 /// kubelet can claim any address.
-pub fn approved_addresses(map: &Value) -> Option<BTreeMap<String, Vec<IpAddr>>> {
+pub fn approved_addresses(data: BTreeMap<String, String>) -> BTreeMap<String, Vec<IpAddr>> {
     let addresses = |text: String| match serde_json::from_str::<Record>(&text) {
         Ok(record) => record.addresses().collect(),
         Err(_) => text.split(',').filter_map(|name| name.parse().ok()).collect(),
     };
-    Some(
-        map["data"].as_object()?.iter().map(|(node, value)| (node.clone(), addresses(text(value)))).collect(),
-    )
+    data.into_iter().map(|(node, text)| (node, addresses(text))).collect()
 }
 
 /// The nodes with ready pods of a Service.

@@ -12,8 +12,6 @@ use kayak_core::assets::{Assets, AssetsError};
 use kayak_core::chain::chain;
 use kayak_core::cluster::{Cluster, NODE_CA_BUNDLE, Node, Role};
 use kayak_core::config::{NetworkMode, NodeSettings};
-use kayak_core::dns::is_relay;
-use kayak_core::firewall::Exposure;
 use kayak_core::names::ETCD;
 use kayak_core::node::FRONTEND_HOLDS;
 use kayak_core::object::Object;
@@ -23,8 +21,7 @@ use kayak_core::pods::{PodRow, State};
 
 use crate::agents::{Agents, Reported};
 use crate::api::{self, ApiError};
-use crate::driver::{
-    ClusterNetwork, ClusterSpec, Driver, Mount, NodeId, NodeNetwork, NodeSpec, Tunnel, cluster_spec,
+use crate::driver::{ ClusterSpec, Driver, Mount, NodeId, NodeNetwork, NodeSpec, cluster_spec,
 };
 use crate::programs::OWN_DIGEST;
 use crate::{failure, members};

@@ -1,9 +1,7 @@
 //! Measures the disks that kayak uses, and finds out what a plan writes to them.
 
-use std::io;
-use std::os::unix::fs::MetadataExt as _;
 
-use camino::{Utf8Path, Utf8PathBuf};
+use camino::{ Utf8PathBuf};
 use futures::future::join_all;
 use kayak_core::chain::chain;
 use kayak_core::cluster::{Cluster, Role};

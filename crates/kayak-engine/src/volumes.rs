@@ -1,8 +1,7 @@
 //! The volumes of this machine's nodes, whether they run or not.
 
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
+use std::io;
+use  as _;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use fs_err as fs;

@@ -1,19 +1,18 @@
 //! Chooses the driver of a command: this machine's, or that of the cluster's `machines`.
 
-use std::error::Error;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
 use std::sync::{Arc, PoisonError};
 
-use kayak_core::cluster::{Cluster, Placement, ResolveError, place};
+use kayak_core::cluster::{Cluster, Placement, place};
 use kayak_core::config::Config;
 use kayak_core::pki::Secret;
-use kayak_engine::driver::machines::{Access, Machines, MachinesError};
-use kayak_engine::driver::{Cause, Driver, Unreachable};
+use kayak_engine::driver::machines::{Access, Machines};
+use kayak_engine::driver::{Cause, Driver};
 use kayak_engine::host::is_root;
 
 use crate::context::{Context, block_on};
-use crate::error::{CommandError, Kind};
+use crate::error::CommandError;
 use crate::passphrase::ask_passphrase;
 use crate::preflight::require_root;
 use crate::report::Progress;

@@ -11,8 +11,9 @@ use kayak_core::join::Record;
 use kayak_core::node::{Controller, Signer};
 use kube::Client;
 use kube::api::{Api, Patch, PatchParams};
-use kube::runtime::watcher::Event;
 use serde_json::json;
+use serde::Deserialize as _;
+use serde_json::Value;
 
 use super::controller::{self, ControllerRequest, Purpose};
 use super::nodes::ConfiguredNodes;
@@ -35,6 +36,22 @@ enum SignError {
     Write(#[source] ApiError),
 }
 
+/// A request without a decision that may be for kayak's agents.
+#[derive(Clone, PartialEq)]
+pub(super) struct Pending {
+    name: String,
+    /// The error if the request is malformed.
+    request: Result<CertificateSigningRequest, String>,
+}
+
+impl Pending {
+    pub(super) fn of(object: &Value) -> Option<Self> {
+        let request = CertificateSigningRequest::deserialize(object).map_err(|error| error.to_string());
+        let is_relevant = request.as_ref().map_or(true, |request| is_ours(request, true) && is_pending(request));
+        is_relevant.then_some(Self { name: object["metadata"]["name"].as_str()?.to_owned(), request })
+    }
+}
+
 pub(super) struct Queue<'a> {
     client: Client,
     requests: Api<Raw<CertificateSigningRequest>>,
@@ -42,17 +59,13 @@ pub(super) struct Queue<'a> {
     label: &'a ControllerLabel,
     signer: Option<&'a Signer>,
     pending: BTreeMap<String, CertificateSigningRequest>,
-    is_listed: bool,
-    /// `None` until the ConfigMap is read.
-    pub(super) configured: Option<ConfiguredNodes>,
-    /// The same.
-    pub(super) joined: Option<BTreeMap<String, Record>>,
-    /// Whether an API call failed, so that `process` must be called again.
-    pub(super) has_failed: bool,
+    /// The last list. A request that was decided stays in it until the watch reports the decision.
+    listed: BTreeMap<String, Pending>,
 }
 
 impl<'a> Queue<'a> {
     pub(super) fn new(client: Client, controller: &'a Controller, status_store: &'a StatusStore) -> Self {
+        status_store.resolved_all(REQUEST);
         Self {
             requests: Api::all(client.clone()),
             client,
@@ -60,32 +73,27 @@ impl<'a> Queue<'a> {
             label: &controller.label,
             signer: controller.signer.as_ref(),
             pending: BTreeMap::new(),
-            is_listed: false,
-            configured: None,
-            joined: None,
-            has_failed: false,
+            listed: BTreeMap::new(),
         }
     }
 
-    pub(super) fn receive(&mut self, event: Event<Raw<CertificateSigningRequest>>) {
-        match event {
-            Event::Apply(object) | Event::InitApply(object) => match object.parse() {
-                Ok(request) if is_ours(&request, self.signer.is_some()) && is_pending(&request) => {
-                    self.pending.insert(object.name().to_owned(), request);
+    pub(super) fn update(&mut self, listed: Vec<Pending>) {
+        let mut before = std::mem::take(&mut self.listed);
+        for pending in listed {
+            let name = pending.name.clone();
+            if before.remove(&name).as_ref() != Some(&pending) {
+                self.remove(&name);
+                match &pending.request {
+                    Ok(request) if is_ours(request, self.signer.is_some()) => {
+                        self.pending.insert(name.clone(), request.clone());
+                    }
+                    Ok(_) => {}
+                    Err(reason) => self.report(&name, reason, false),
                 }
-                Ok(_) => self.remove(object.name()),
-                Err(error) => {
-                    self.pending.remove(object.name());
-                    self.report(object.name(), &error, false);
-                }
-            },
-            Event::Delete(object) => self.remove(object.name()),
-            Event::Init => {
-                self.pending.clear();
-                self.status_store.resolved_all(REQUEST);
             }
-            Event::InitDone => self.is_listed = true,
+            self.listed.insert(name, pending);
         }
+        for name in before.keys() { self.remove(name); }
     }
 
     fn remove(&mut self, name: &str) {
@@ -93,22 +101,19 @@ impl<'a> Queue<'a> {
         self.status_store.resolved(&subject(name));
     }
 
-    fn report(&self, name: &str, error: &dyn std::error::Error, is_passing: bool) {
+    fn report(&self, name: &str, reason: &str, is_transient: bool) {
         let shown = name.escape_debug();
-        let sentence = format!("The certificate request `{shown}` cannot be decided on: {}.", chain(error));
-        if is_passing {
-            self.status_store.passing_trouble(&subject(name), &sentence);
+        let sentence = format!("The certificate request `{shown}` cannot be decided on: {reason}.");
+        if is_transient {
+            self.status_store.transient_trouble(&subject(name), &sentence);
         } else {
             self.status_store.trouble(&subject(name), &sentence);
         }
     }
 
-    /// Decides on all pending requests. Fails only if the API does not accept the client's certificate: a new client
-    /// reads the current one.
-    pub(super) async fn process(&mut self) -> Result<(), ApiError> {
-        let (Some(configured), Some(joined), true) = (&self.configured, &self.joined, self.is_listed) else {
-            return Ok(());
-        };
+    /// Decides on all pending requests, and returns whether a call of the API failed. Fails only if the API does not accept the
+    /// client's certificate: a new client reads the current one.
+    pub(super) async fn process(&mut self, configured: &ConfiguredNodes, joined: &BTreeMap<String, Record>) -> Result<bool, ApiError> {
         let joined = configured.admissible(joined);
         let (mut done, mut unauthorized, mut has_failed) = (Vec::new(), None, false);
         for (name, request) in &self.pending {
@@ -117,7 +122,7 @@ impl<'a> Queue<'a> {
                 Ok(false) => {}
                 Err(error) => {
                     let error = ApiError::from(error);
-                    self.report(name, &error, error.is_passing());
+                    self.report(name, &chain(&error), error.is_transient());
                     has_failed = true;
                     unauthorized = unauthorized.or(Some(error).filter(ApiError::is_unauthorized));
                 }
@@ -126,8 +131,7 @@ impl<'a> Queue<'a> {
         for name in done {
             self.remove(&name);
         }
-        self.has_failed = has_failed;
-        unauthorized.map_or(Ok(()), Err)
+        unauthorized.map_or(Ok(has_failed), Err)
     }
 
     /// Returns whether the request is done.

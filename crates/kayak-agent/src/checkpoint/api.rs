@@ -40,9 +40,9 @@ pub(super) enum FetchError {
 
 impl FetchError {
     /// Whether the error is usual while a control plane starts or ends.
-    pub(super) fn is_passing(&self) -> bool {
+    pub(super) fn is_transient(&self) -> bool {
         match self {
-            Self::List(error) | Self::Get { source: error, .. } => error.is_passing(),
+            Self::List(error) | Self::Get { source: error, .. } => error.is_transient(),
             Self::Replaced(_) => true,
             Self::Cluster(_) | Self::Refused(_) => false,
         }

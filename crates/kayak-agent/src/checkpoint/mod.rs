@@ -4,6 +4,7 @@
 //! `kayak_core::checkpoint::state` decides; this module observes and acts.
 
 mod api;
+mod node_pods;
 mod observe;
 mod reserve;
 mod store;
@@ -291,8 +292,8 @@ fn subject(component: &str) -> String {
 fn trouble(status_store: &StatusStore, component: &str, error: &CheckpointError) {
     let sentence = format!("The checkpoint of {component} is not up to date: {}.", chain(error));
     match error {
-        CheckpointError::Fetch(error) if error.is_passing() => {
-            status_store.passing_trouble(&subject(component), &sentence);
+        CheckpointError::Fetch(error) if error.is_transient() => {
+            status_store.transient_trouble(&subject(component), &sentence);
         }
         _ => status_store.trouble(&subject(component), &sentence),
     }

@@ -6,7 +6,6 @@ use std::ffi::OsString;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
-use std::time::Duration;
 
 use fs_err as fs;
 use futures::StreamExt as _;
@@ -19,9 +18,9 @@ use kayak_core::registry::{ALL_REGISTRIES, REGISTRIES_DIR, REGISTRIES_WITH_MIRRO
 use super::served::{self, Registries};
 use crate::status::StatusStore;
 use crate::{content, files};
+use crate::runner::retry::keep;
 
 const HOSTS: &str = "hosts.toml";
-const RETRY: Duration = Duration::from_secs(1);
 const SUBJECT: &str = "image mirrors";
 
 struct Mirror {
@@ -33,11 +32,8 @@ struct Mirror {
 /// Writes the mirrors now, and whenever registries, controllers or their images change. `own` is the address of this node's
 /// server: kubelets pull images with the tag `latest` even if they have them.
 pub(crate) async fn run(own: Option<SocketAddr>, status_store: StatusStore) {
-    loop {
-        let Err(error) = follow(own, &status_store).await;
-        status_store.trouble(SUBJECT, &format!("Images of the controllers cannot be pulled: {error}."));
-        tokio::time::sleep(RETRY).await;
-    }
+    let consequence = "Images of the controllers cannot be pulled";
+    keep(&status_store, SUBJECT, consequence, || follow(own, &status_store)).await;
 }
 
 async fn follow(own: Option<SocketAddr>, status_store: &StatusStore) -> io::Result<Infallible> {

@@ -8,22 +8,19 @@ mod rules;
 
 use std::convert::Infallible;
 use std::io;
-use std::time::Duration;
 
-use kayak_core::chain::chain;
 use kayak_core::node::{NAT_EXEMPTION_TABLE, NodeConfig};
 use rustix::io::Errno;
 use rustix::net::netlink::NETFILTER;
 use tokio::sync::watch;
-use tokio::time::sleep;
 
 use crate::load_balancer::Peers;
 use crate::netlink::Events;
 use crate::status::StatusStore;
 use crate::{command, netlink};
+use crate::runner::retry;
 
 const SUBJECT: &str = "NAT exemption";
-const RETRY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
 enum ExemptionError {
@@ -34,24 +31,14 @@ enum ExemptionError {
 }
 
 /// Writes the rules, and again when another program deletes them.
-pub(crate) async fn run(
-    config: NodeConfig,
-    mut controllers: watch::Receiver<Peers>,
-    status_store: StatusStore,
-) {
-    loop {
-        let Err(error) = keep(&config, &mut controllers, &status_store).await;
-        let reason = chain(&error);
-        let sentence =
-            format!("A Service or a pod's `hostPort` may cut this node off from the API: {reason}.");
-        status_store.trouble(SUBJECT, &sentence);
-        sleep(RETRY).await;
-    }
+pub(crate) async fn run(config: NodeConfig, controllers: watch::Receiver<Peers>, status_store: StatusStore) {
+    let consequence = "A Service or a pod's `hostPort` may cut this node off from the API";
+    retry::keep(&status_store, SUBJECT, consequence, || keep(&config, controllers.clone(), &status_store)).await;
 }
 
 async fn keep(
     config: &NodeConfig,
-    controllers: &mut watch::Receiver<Peers>,
+    mut controllers: watch::Receiver<Peers>,
     status_store: &StatusStore,
 ) -> Result<Infallible, ExemptionError> {
     /// The bit of `NFNLGRP_NFTABLES` in linux/netfilter/nfnetlink.h.

@@ -9,37 +9,28 @@ use std::convert::Infallible;
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::pin::pin;
-use std::time::Duration;
 
-use futures::StreamExt;
 use ipnet::{AddrParseError, IpNet};
-use k8s_openapi::api::core::v1::Node;
 use kayak_core::chain::chain;
 use kayak_core::node::{NodeConfig, PodNetworkConfig};
 use kayak_core::paths::CNI_CONFIG_DIR;
-use kube::ResourceExt as _;
-use kube::api::{Api, Patch, PatchParams};
-use kube::runtime::watcher;
+use  as _;
 use serde_json::json;
 
-use crate::cluster::{self, ApiError, ClusterError};
+use crate::cluster::{self, ClusterError};
 use crate::files;
 use crate::status::StatusStore;
+use crate::mirror::{self, Mirror};
+use crate::runner::retry;
 use conflist::Conflist;
+use serde_json::Value;
+use kayak_core::object::list;
 
 const FILE: &str = "10-kayak.conflist";
-const RETRY: Duration = Duration::from_millis(500);
 const SUBJECT: &str = "pod network";
 
 #[derive(Debug, thiserror::Error)]
 enum PodNetworkError {
-    #[error(transparent)]
-    Cluster(ClusterError),
-    #[error("failed to watch the node `{0}`")]
-    Watch(String, #[source] ApiError),
-    #[error("the watch of the node `{0}` ended")]
-    Ended(String),
     #[error("`{0}` in the node's `spec.podCIDRs` is not a range")]
     Range(String, #[source] AddrParseError),
     #[error("failed to determine the MTU")]
@@ -47,7 +38,7 @@ enum PodNetworkError {
     #[error(transparent)]
     Write(io::Error),
     #[error("failed to publish the MAC address of this node's tunnels")]
-    Annotate(#[source] ApiError),
+    Annotate(#[source] ClusterError),
     #[error("failed to change the MAC address of this node's tunnels")]
     Tunnel(#[source] tunnel::TunnelError),
 }
@@ -76,54 +67,32 @@ async fn run(config: &NodeConfig, network: &PodNetworkConfig, status_store: &Sta
     if let Some(ranges) = conflist::ranges_on_disk(&Path::new(CNI_CONFIG_DIR).join(FILE)) {
         status_store.pod_cidrs(&ranges);
     }
-    loop {
-        let Err(error) = follow(config, network, status_store).await;
-        let sentence = format!("The pod network of this node is not up to date: {}.", chain(&error));
-        match &error {
-            PodNetworkError::Watch(_, source) | PodNetworkError::Annotate(source) if source.is_passing() => {
-                status_store.passing_trouble(SUBJECT, &sentence);
-            }
-            _ => status_store.trouble(SUBJECT, &sentence),
-        }
-        tokio::time::sleep(RETRY).await;
-    }
+    let node = mirror::own_node(&config.name, status_store);
+    let consequence = "The pod network of this node is not up to date";
+    retry::keep(status_store, SUBJECT, consequence, || follow(config, network, node.clone(), status_store)).await;
 }
 
 async fn follow(
     config: &NodeConfig,
     network: &PodNetworkConfig,
+    mut node: Mirror<Value>,
     status_store: &StatusStore,
 ) -> Result<Infallible, PodNetworkError> {
-    let client = cluster::client(&network.kubeconfig).await.map_err(PodNetworkError::Cluster)?;
-    let nodes: Api<Node> = Api::all(client);
-    let mut states = pin!(watcher::watch_object(nodes.clone(), &config.name));
-    while let Some(state) = states.next().await {
-        let node = match state.map_err(ApiError::from) {
-            Ok(node) => node,
-            Err(error) if error.is_expired() => {
-                tracing::debug!("{}", chain(&error));
-                continue;
-            }
-            Err(source) => return Err(PodNetworkError::Watch(config.name.clone(), source)),
-        };
-        if let Some(node) = node {
-            let ranges = pod_ranges(&node)?;
-            if !ranges.is_empty() {
-                configure_plugins(config, network, &ranges)?;
-                status_store.pod_cidrs(&ranges);
-                configure_tunnel(&nodes, &node, network, &ranges).await?;
-            }
+    loop {
+        let node = node.next().await.pop().unwrap_or_default();
+        let ranges = pod_ranges(&node)?;
+        if !ranges.is_empty() {
+            configure_plugins(config, network, &ranges)?;
+            status_store.pod_cidrs(&ranges);
+            configure_tunnel(&config.name, &node, network, &ranges).await?;
         }
         status_store.resolved(SUBJECT);
     }
-    Err(PodNetworkError::Ended(config.name.clone()))
 }
 
-fn pod_ranges(node: &Node) -> Result<Vec<IpNet>, PodNetworkError> {
-    let ranges = node.spec.as_ref().and_then(|spec| spec.pod_cidrs.as_ref());
-    let parse =
-        |range: &String| range.parse().map_err(|source| PodNetworkError::Range(range.clone(), source));
-    ranges.into_iter().flatten().map(parse).collect()
+fn pod_ranges(node: &Value) -> Result<Vec<IpNet>, PodNetworkError> {
+    let parse = |range: &str| range.parse().map_err(|source| PodNetworkError::Range(range.into(), source));
+    list(&node["spec"]["podCIDRs"]).filter_map(Value::as_str).map(parse).collect()
 }
 
 fn configure_plugins(
@@ -150,17 +119,15 @@ fn configure_plugins(
 
 /// Other nodes learn the address first: they need longer to use it than this node to change it.
 async fn configure_tunnel(
-    nodes: &Api<Node>,
-    node: &Node,
+    name: &str,
+    node: &Value,
     network: &PodNetworkConfig,
     ranges: &[IpNet],
 ) -> Result<(), PodNetworkError> {
     let Some(network) = network.implementation() else { return Ok(()) };
     let endpoint = (network.tunnel_endpoint)(ranges);
-    if endpoint.annotations.iter().any(|(name, value)| node.annotations().get(name) != Some(value)) {
-        let patch = Patch::Merge(json!({ "metadata": { "annotations": endpoint.annotations } }));
-        let patched = nodes.patch(&node.name_any(), &PatchParams::default(), &patch).await;
-        patched.map_err(|error| PodNetworkError::Annotate(error.into()))?;
+    if endpoint.annotations.iter().any(|(name, value)| node["metadata"]["annotations"][name] != *value) {
+        cluster::annotate_node(name, json!(endpoint.annotations)).await.map_err(PodNetworkError::Annotate)?;
     }
     tunnel::keep_mac(network, &endpoint.mac).await.map_err(PodNetworkError::Tunnel)
 }

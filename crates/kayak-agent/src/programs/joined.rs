@@ -6,30 +6,26 @@
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::pin::pin;
 use std::time::Duration;
 
 use fs_err::{self as fs, File};
-use futures::TryStreamExt as _;
-use k8s_openapi::api::core::v1::Node;
+use  as _;
 use kayak_core::chain::chain;
 use kayak_core::format::AGENT;
 use kayak_core::names::{AGENT_DIGEST, KUBE_APISERVER, UPDATE_FROM};
 use kayak_core::node::Status;
 use kayak_core::object::digest;
-use kayak_core::paths::KUBELET_KUBECONFIG;
 use kayak_core::ports::IMAGES_PORT;
-use kube::api::{Api, Patch, PatchParams};
-use kube::runtime::watcher;
 use rustix::process::{Signal, getpid, kill_process};
 use serde_json::{Value, json};
 
 use super::{URL_PATH, install};
-use crate::cluster::{self, ApiError, ClusterError};
+use crate::cluster::{self, ClusterError};
 use crate::http_client::{self, HttpError};
-use crate::raw::Raw;
 use crate::status::StatusStore;
 use crate::{files, images};
+use crate::mirror::{self, Mirror};
+use crate::runner::retry::Retry;
 
 const ARCHIVES: &str = "/var/lib/kayak/programs";
 const DOWNLOAD: &str = "/var/lib/kayak/programs/download.tar";
@@ -38,16 +34,13 @@ const UNCONFIRMED: &str = "/var/lib/kayak/programs/unconfirmed.tar";
 /// Exists once an agent has installed programs since the node started.
 const INSTALLED_FILE: &str = "/run/kayak/programs";
 const SUBJECT: &str = "programs";
-const RETRY: Duration = Duration::from_secs(3);
 /// After a failed download, which may have been 300 MB.
-const DOWNLOAD_RETRY: Duration = Duration::from_secs(30);
+const PAUSE_AFTER_DOWNLOAD: Duration = Duration::from_secs(30);
 
 #[derive(Debug, thiserror::Error)]
 enum JoinedError {
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    #[error(transparent)]
-    Api(#[from] ApiError),
     #[error("`{0}` is no controller")]
     NoController(String),
     #[error(transparent)]
@@ -85,34 +78,33 @@ fn install_file(archive: &Path) -> io::Result<()> {
 }
 
 pub(crate) async fn run(node: String, status_store: StatusStore) {
+    let (own, mut retry) = (mirror::own_node(&node, &status_store), Retry::new(&status_store));
     loop {
-        match follow(&node, &status_store).await {
-            Ok(()) => {}
+        match follow(&node, own.clone(), &status_store).await {
+            // The agent is being replaced. Meanwhile the mirror may still have the annotation.
+            Ok(()) => return,
             // Other parts of the agent report an API or a certificate that is missing.
-            Err(error @ (JoinedError::Cluster(_) | JoinedError::Api(_))) => {
+            Err(error @ JoinedError::Cluster(_)) => {
                 tracing::debug!("{}", chain(&error));
             }
             Err(error) => {
                 status_store
                     .trouble(SUBJECT, &format!("The node keeps its former programs: {}.", chain(&error)));
-                tokio::time::sleep(DOWNLOAD_RETRY).await;
+                tokio::time::sleep(PAUSE_AFTER_DOWNLOAD).await;
             }
         }
-        tokio::time::sleep(RETRY).await;
+        retry.pause().await;
     }
 }
 
 /// Reports this agent when its units work, until it is asked to update the node.
-async fn follow(node: &str, status_store: &StatusStore) -> Result<(), JoinedError> {
-    let nodes = Api::<Raw<Node>>::all(cluster::client(KUBELET_KUBECONFIG).await?);
-    let mut objects = pin!(watcher::watch_object(nodes.clone(), node));
+async fn follow(node: &str, mut object: Mirror<Value>, status_store: &StatusStore) -> Result<(), JoinedError> {
     let works = |status: &Status| !status.units.is_empty() && status.units.values().all(|unit| unit.ready);
     let (mut own, mut annotations) = (None, Value::Null);
     loop {
         tokio::select! {
-            object = objects.try_next() => {
-                let Some(object) = object.map_err(ApiError::from)? else { return Ok(()) };
-                annotations = object.map_or(Value::Null, |it| it.into_value()["metadata"]["annotations"].take());
+            mut nodes = object.next() => {
+                annotations = nodes.pop().map_or(Value::Null, |mut node| node["metadata"]["annotations"].take());
             }
             _ = status_store.wait(works), if own.is_none() && annotations.is_object() => own = Some(confirm()?),
         }
@@ -121,12 +113,12 @@ async fn follow(node: &str, status_store: &StatusStore) -> Result<(), JoinedErro
                 files::remove(Path::new(DOWNLOAD))?;
                 return Err(error);
             }
-            let annotated = annotate(&nodes, node, json!({ UPDATE_FROM: null, AGENT_DIGEST: "" })).await;
+            let annotated = cluster::annotate_node(node, json!({ UPDATE_FROM: null, AGENT_DIGEST: "" })).await;
             kill_process(getpid(), Signal::HUP).map_err(io::Error::from)?;
             return Ok(annotated?);
         }
         if own.as_ref().is_some_and(|own| annotations[AGENT_DIGEST] != *own) {
-            annotate(&nodes, node, json!({ AGENT_DIGEST: own })).await?;
+            cluster::annotate_node(node, json!({ AGENT_DIGEST: own })).await?;
         }
         status_store.resolved(SUBJECT);
     }
@@ -139,11 +131,6 @@ fn confirm() -> io::Result<String> {
         files::sync_directory(Path::new(ARCHIVES))?;
     }
     Ok(format!("{AGENT}-{}", digest(&fs::read("/proc/self/exe")?)))
-}
-
-async fn annotate(nodes: &Api<Raw<Node>>, node: &str, annotations: Value) -> Result<(), ApiError> {
-    let patch = Patch::Merge(json!({ "metadata": { "annotations": annotations } }));
-    Ok(nodes.patch(node, &PatchParams::default(), &patch).await.map(drop)?)
 }
 
 /// Workers have serving certificates too, so only the address of a known controller is trusted.

@@ -3,43 +3,38 @@
 
 use std::io;
 use std::path::Path;
-use std::pin::pin;
 use std::time::Duration;
+use std::convert::Infallible;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use futures::StreamExt as _;
-use k8s_openapi::api::core::v1::{ConfigMap, Node};
+use  as _;
 use kayak_core::chain::chain;
 use kayak_core::names::{CA_ANNOTATION, CA_KEY, SHARED_SECRETS_CONFIG_MAP};
 use kayak_core::object::short_digest;
 use kayak_core::paths::{AGENT_KUBECONFIG, CA_FILE, KUBELET_KUBECONFIG, KUBELET_PKI};
 use kube::Client;
-use kube::api::{Api, Patch, PatchParams};
 use kube::config::Kubeconfig;
-use kube::runtime::watcher;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde_json::json;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::request::{CertificateRequest, Issued, RequestError};
-use crate::cluster::{self, ApiError, ClusterError};
+use crate::cluster::{self, ClusterError};
 use crate::files;
 use crate::status::StatusStore;
 use crate::tls::{self, TlsError};
+use crate::mirror::{self, Data, Mirror};
 
 const SUBJECT: &str = "cluster CA";
-const RETRY: Duration = Duration::from_secs(10);
+/// Each attempt may request a certificate.
+const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 enum AuthorityError {
     #[error(transparent)]
-    Cluster(ClusterError),
-    #[error("failed to watch the ConfigMap `{SHARED_SECRETS_CONFIG_MAP}`")]
-    Watch(#[source] ApiError),
-    #[error("the watch of the ConfigMap `{SHARED_SECRETS_CONFIG_MAP}` ended")]
-    Ended,
+    Cluster(#[from] ClusterError),
     #[error(transparent)]
     File(#[from] io::Error),
     #[error(transparent)]
@@ -48,47 +43,34 @@ enum AuthorityError {
     Request(#[from] RequestError),
     #[error("the controller manager still signs with the former CA")]
     FormerCa,
-    #[error("failed to annotate this node's object")]
-    Annotate(#[source] ApiError),
 }
 
 pub(crate) async fn run(node: String, status_store: StatusStore) {
+    let secrets = mirror::config_map(KUBELET_KUBECONFIG, SHARED_SECRETS_CONFIG_MAP, &status_store);
     loop {
-        let Err(error) = follow(&node, &status_store).await else { continue };
+        let Err(error) = follow(&node, secrets.clone(), &status_store).await;
         let sentence = format!("The node may not follow changes of the cluster's CA: {}.", chain(&error));
         match &error {
-            AuthorityError::Watch(source) if source.is_passing() => {
-                status_store.passing_trouble(SUBJECT, &sentence);
-            }
             // For a moment of each rotation.
             AuthorityError::FormerCa => tracing::info!("{sentence}"),
             _ => status_store.trouble(SUBJECT, &sentence),
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(PAUSE_AFTER_FAILURE).await;
     }
 }
 
-/// Returns when the CA has changed: then it needs another client.
-async fn follow(node: &str, status_store: &StatusStore) -> Result<(), AuthorityError> {
-    let client = cluster::client(KUBELET_KUBECONFIG).await.map_err(AuthorityError::Cluster)?;
-    let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "kube-system");
-    let mut states = pin!(watcher::watch_object(maps, SHARED_SECRETS_CONFIG_MAP));
-    while let Some(state) = states.next().await {
-        let map = match state.map_err(ApiError::from) {
-            Err(error) if error.is_expired() => continue,
-            state => state.map_err(AuthorityError::Watch)?,
-        };
-        // Earlier versions of kayak do not publish it.
-        let Some(ca) = map.and_then(|map| map.data?.remove(CA_KEY)) else { continue };
+async fn follow(node: &str, mut secrets: Mirror<Data>, status_store: &StatusStore) -> Result<Infallible, AuthorityError> {
+    loop {
+        // A cluster that an older kayak manages may not publish the CA.
+        let Some(ca) = secrets.next().await.pop().and_then(|mut data| data.remove(CA_KEY)) else { continue };
         if adopt(Path::new("/"), &ca)? {
             tracing::info!("the cluster's CA has changed");
-            return Ok(());
         }
-        renew(&client, node, &ca).await?;
-        annotate(&client, node, &ca).await?;
+        renew(&cluster::client(KUBELET_KUBECONFIG).await?, node, &ca).await?;
+        // `kayak certs rotate-ca` waits for this.
+        cluster::annotate_node(node, json!({ CA_ANNOTATION: short_digest(ca.as_bytes()) })).await?;
         status_store.resolved(SUBJECT);
     }
-    Err(AuthorityError::Ended)
 }
 
 /// Writes the CA into all files that contain it. Returns whether it is another one.
@@ -144,13 +126,6 @@ fn is_signed_by(certificate: &CertificateDer<'_>, ca: &str) -> bool {
     }
 }
 
-/// Reports to `kayak certs rotate-ca` that the node has followed.
-async fn annotate(client: &Client, node: &str, ca: &str) -> Result<(), AuthorityError> {
-    let patch = json!({ "metadata": { "annotations": { CA_ANNOTATION: short_digest(ca.as_bytes()) } } });
-    let nodes: Api<Node> = Api::all(client.clone());
-    let patched = nodes.patch_metadata(node, &PatchParams::default(), &Patch::Merge(patch)).await;
-    patched.map(drop).map_err(|source| AuthorityError::Annotate(source.into()))
-}
 
 #[cfg(test)]
 mod tests {

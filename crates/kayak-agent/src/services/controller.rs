@@ -1,8 +1,6 @@
 //! Assigns addresses and nodes to Services. All controllers compute the assignments. The one with etcd's leader stores
 //! them, which needs no second election.
 
-use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::time::Duration;
 
 use futures::future::{OptionFuture, join_all};
@@ -23,35 +21,28 @@ use super::liveness::Liveness;
 use super::{Failure, RECHECK, TIMEOUT, machine, watch_services};
 use crate::cluster::{self, ApiError};
 use crate::etcd;
-use crate::mirror::Mirror;
+use crate::mirror::{self, Data, Mirror};
 use crate::raw::Raw;
 use crate::status::StatusStore;
 
 pub(crate) const SUBJECT: &str = "addresses of services";
-const RETRY: Duration = Duration::from_millis(250);
+/// Until all Services have their assignments: only the controller with etcd's leader stores them.
+const PAUSE: Duration = Duration::from_millis(250);
 
 /// What is watched only while there are Services.
 struct Watches {
     nodes: Mirror<Node>,
     endpoints: Mirror<Endpoints>,
-    approved: [Mirror<BTreeMap<String, Vec<IpAddr>>>; 2],
+    approved: [Mirror<Data>; 2],
     liveness: Liveness,
 }
 
 impl Watches {
-    fn start(kubeconfig: &str) -> Self {
+    fn start(kubeconfig: &str, status_store: &StatusStore) -> Self {
         Self {
-            nodes: Mirror::start::<core::Node>(kubeconfig, Api::all, "", Node::of),
-            endpoints: Mirror::start::<EndpointSlice>(kubeconfig, Api::all, "", Endpoints::of),
-            approved: [NODES_CONFIG_MAP, JOINED_CONFIG_MAP].map(|name| {
-                let scope = |client| Api::namespaced(client, "kube-system");
-                Mirror::start::<core::ConfigMap>(
-                    kubeconfig,
-                    scope,
-                    &format!("metadata.name={name}"),
-                    approved_addresses,
-                )
-            }),
+            nodes: Mirror::of::<core::Node>(kubeconfig, Api::all, "", Node::of, status_store),
+            endpoints: Mirror::of::<EndpointSlice>(kubeconfig, Api::all, "", Endpoints::of, status_store),
+            approved: [NODES_CONFIG_MAP, JOINED_CONFIG_MAP].map(|name| mirror::config_map(kubeconfig, name, status_store)),
             liveness: Liveness::default(),
         }
     }
@@ -59,6 +50,7 @@ impl Watches {
     async fn facts(&mut self, mode: &Mode) -> Facts {
         let (mut nodes, endpoints) = (self.nodes.get().await, self.endpoints.get().await);
         let approved = join_all(self.approved.iter_mut().map(Mirror::get)).await.concat();
+        let approved: Vec<_> = approved.into_iter().map(approved_addresses).collect();
         nodes.retain(|node| {
             approved
                 .iter()
@@ -81,20 +73,20 @@ impl Watches {
 }
 
 pub(crate) async fn run(config: NodeConfig, etcd: etcd::Client, status_store: StatusStore) {
-    let (mut mirror, mut watches) = (watch_services(&config.kubeconfig), None);
+    let (mut mirror, mut watches) = (watch_services(&status_store), None);
     loop {
         let services = mirror.get().await;
         let facts = if services.is_empty() {
             watches = None;
             Facts::default()
         } else {
-            watches.get_or_insert_with(|| Watches::start(&config.kubeconfig)).facts(&config.services).await
+            watches.get_or_insert_with(|| Watches::start(&config.kubeconfig, &status_store)).facts(&config.services).await
         };
         let done = timeout(TIMEOUT, reconcile(&config, &etcd, &services, facts)).await;
         let done = done.unwrap_or_else(|late| Err(late.into()));
         match &done {
             Ok(_) => status_store.resolved(SUBJECT),
-            Err(error) => status_store.passing_trouble(
+            Err(error) => status_store.transient_trouble(
                 SUBJECT,
                 &format!("LoadBalancer Services keep their former addresses: {}.", chain(&**error)),
             ),
@@ -102,7 +94,7 @@ pub(crate) async fn run(config: NodeConfig, etcd: etcd::Client, status_store: St
         tokio::select! {
             () = mirror.changed() => {}
             Some(()) = OptionFuture::from(watches.as_mut().map(Watches::changed)) => {}
-            () = sleep(RETRY), if !matches!(done, Ok(true)) => {}
+            () = sleep(PAUSE), if !matches!(done, Ok(true)) => {}
         }
     }
 }

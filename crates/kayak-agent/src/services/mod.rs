@@ -17,15 +17,16 @@ use kayak_core::node::{NodeConfig, vip_label};
 use kayak_core::paths::KUBELET_KUBECONFIG;
 use kayak_core::services::{Host, Mode, Node, PORTS_ANNOTATION, Service};
 use kayak_core::sockets::listeners;
-use kube::api::{Api, Patch, PatchParams};
+use kube::api::{Api, };
 use serde_json::json;
 use tokio::time::{sleep, timeout};
+use serde_json::Value;
 
 use crate::cluster;
-use crate::mirror::Mirror;
-use crate::raw::Raw;
+use crate::mirror::{self, Mirror};
 use crate::status::StatusStore;
 use crate::vip::link::{Held, VirtualAddress};
+use crate::runner::retry::Retry;
 
 const SUBJECT: &str = "services";
 /// The kernel has no events for new listeners.
@@ -35,8 +36,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// All failures are handled alike: they are reported, and the work is repeated.
 pub(crate) type Failure = Box<dyn Error + Send + Sync>;
 
-fn watch_services(kubeconfig: &str) -> Mirror<Service> {
-    Mirror::start::<core::Service>(kubeconfig, Api::all, "spec.type=LoadBalancer", Service::of)
+fn watch_services(status_store: &StatusStore) -> Mirror<Service> {
+    Mirror::of::<core::Service>(KUBELET_KUBECONFIG, Api::all, "spec.type=LoadBalancer", Service::of, status_store)
 }
 
 /// What a node needs of its configuration. Other changes must not take its addresses away.
@@ -67,21 +68,13 @@ impl Settings {
 }
 
 pub(crate) async fn run(settings: Settings, status_store: StatusStore) {
-    let (mut mirror, mut held) = (watch_services(KUBELET_KUBECONFIG), BTreeMap::new());
-    let mut own_node = None;
+    let (mut mirror, mut held) = (watch_services(&status_store), BTreeMap::new());
+    let (mut own, mut retry) = (mirror::own_node(&settings.node, &status_store), Retry::new(&status_store));
     loop {
         let services = mirror.get().await;
         status_store.services(services.iter().map(Service::summary).collect());
         let done = if settings.shares_addresses && !services.is_empty() {
-            let own = own_node.get_or_insert_with(|| {
-                Mirror::start::<core::Node>(
-                    KUBELET_KUBECONFIG,
-                    Api::all,
-                    &format!("metadata.name={}", settings.node),
-                    Node::of,
-                )
-            });
-            timeout(TIMEOUT, report_ports(&settings, own, &services))
+            timeout(TIMEOUT, report_ports(&settings, &mut own, &services))
                 .await
                 .unwrap_or_else(|late| Err(late.into()))
         } else {
@@ -97,7 +90,7 @@ pub(crate) async fn run(settings: Settings, status_store: StatusStore) {
         tokio::select! {
             () = mirror.changed() => {}
             () = sleep(RECHECK), if !services.is_empty() => {}
-            () = sleep(Duration::from_secs(1)), if done.is_err() => {}
+            () = retry.pause(), if done.is_err() => {}
         }
     }
 }
@@ -125,15 +118,13 @@ fn announce(
 
 async fn report_ports(
     settings: &Settings,
-    own: &mut Mirror<Node>,
+    own: &mut Mirror<Value>,
     services: &[Service],
 ) -> Result<(), Failure> {
     let listeners = tokio::task::spawn_blocking(|| listeners(|path| fs_err::read_to_string(path))).await??;
     let ports = Host::new(settings.addresses.clone(), &listeners, services).ports;
-    if own.get().await.iter().any(|node| node.host.ports != ports) {
-        let nodes = Api::<Raw<core::Node>>::all(cluster::client(KUBELET_KUBECONFIG).await?);
-        let patch = json!({ "metadata": { "annotations": { PORTS_ANNOTATION: json!(ports).to_string() } } });
-        nodes.patch(&settings.node, &PatchParams::default(), &Patch::Merge(patch)).await?;
+    if own.get().await.iter().filter_map(Node::of).any(|node| node.host.ports != ports) {
+        cluster::annotate_node(&settings.node, json!({ PORTS_ANNOTATION: json!(ports).to_string() })).await?;
     }
     Ok(())
 }

@@ -1,29 +1,10 @@
 //! What a driver needs to know of a cluster.
 
-use crate::agents::{Agents, Reported};
-use crate::api::{self, ApiError};
-use crate::driver::{ClusterNetwork, ClusterSpec, Driver, Mount, NodeId, NodeNetwork, NodeSpec, Tunnel};
-use crate::programs::OWN_DIGEST;
-use crate::{failure, members};
-use camino::Utf8PathBuf;
-use futures::Stream;
-use ipnet::IpNet;
-use kayak_core::assets::{Assets, AssetsError};
-use kayak_core::chain::chain;
-use kayak_core::cluster::{Cluster, NODE_CA_BUNDLE, Node, Role};
-use kayak_core::config::{NetworkMode, NodeSettings};
+use crate::driver::{ClusterNetwork, ClusterSpec, Tunnel};
+use kayak_core::cluster::{Cluster, };
+use kayak_core::config::{NetworkMode, };
 use kayak_core::dns::is_relay;
 use kayak_core::firewall::Exposure;
-use kayak_core::names::ETCD;
-use kayak_core::node::FRONTEND_HOLDS;
-use kayak_core::object::Object;
-use kayak_core::paths::{BACKUP_DIR, BINARY, LOG_DIR};
-use kayak_core::plan::Check;
-use kayak_core::pods::{PodRow, State};
-use std::collections::BTreeSet;
-use std::net::IpAddr;
-use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 pub fn cluster_spec(cluster: &Cluster) -> ClusterSpec {
     let network = &cluster.config.network;

@@ -1,7 +1,6 @@
 //! Queries the driver, all nodes and the API in parallel, each with a timeout.
 
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

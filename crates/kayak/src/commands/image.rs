@@ -7,7 +7,7 @@ use kayak_core::paths::ACTING_FILE;
 use kayak_core::plan::ContainerState;
 use kayak_engine::asset_dir;
 use kayak_engine::driver::{Driver, NodeId, reachable_nodes};
-use kayak_engine::images::{self, Images, Source, Unusable, docker};
+use kayak_engine::images::{self, Images, Source, docker};
 use serde::Serialize;
 
 use crate::context::{Context, block_on};

@@ -1,20 +1,10 @@
 //! Hints for errors about `machines`.
 
-use crate::context::{Context, block_on};
-use crate::error::{CommandError, Kind};
-use crate::passphrase::ask_passphrase;
-use crate::preflight::require_root;
-use crate::report::Progress;
-use kayak_core::cluster::{Cluster, Placement, ResolveError, place};
-use kayak_core::config::Config;
-use kayak_core::pki::Secret;
-use kayak_engine::driver::machines::{Access, Machines, MachinesError};
-use kayak_engine::driver::{Cause, Driver, Unreachable};
-use kayak_engine::host::is_root;
+use crate::error::Kind;
+use kayak_core::cluster::ResolveError;
+use kayak_engine::driver::Unreachable;
+use kayak_engine::driver::machines::MachinesError;
 use std::error::Error;
-use std::os::unix::process::CommandExt as _;
-use std::process::{Command, ExitCode};
-use std::sync::{Arc, PoisonError};
 
 /// Returns the kind and the hints of an error about machines.
 pub fn advice(error: &(dyn Error + 'static)) -> Option<(Kind, Vec<String>)> {

@@ -8,7 +8,6 @@ mod fuzz;
 mod node_key;
 mod observe;
 mod saved;
-mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -33,6 +32,7 @@ use super::api::{self, FetchError};
 use super::observe::{API_TIMEOUT, now};
 use crate::runtime;
 use crate::status::StatusStore;
+use super::node_pods;
 #[cfg(fuzzing)]
 pub use fuzz::decode;
 use node_key::NodeKey;
@@ -258,7 +258,7 @@ pub(super) fn at_boot(status_store: &StatusStore) {
 fn trouble(status_store: &StatusStore, error: &UserPodError) {
     let sentence = format!("The checkpoints of pods are not up to date: {}.", chain(error));
     match error {
-        UserPodError::Fetch(error) if error.is_passing() => status_store.passing_trouble(SUBJECT, &sentence),
+        UserPodError::Fetch(error) if error.is_transient() => status_store.transient_trouble(SUBJECT, &sentence),
         UserPodError::Fetch(_) | UserPodError::File(_) => status_store.trouble(SUBJECT, &sentence),
     }
 }
@@ -274,7 +274,19 @@ pub(crate) async fn run(config: NodeConfig, status_store: StatusStore) {
             sleep(SHORT_INTERVAL).await;
         }
     };
-    tokio::join!(watch::follow(node, &status_store, &changed), keep);
+    tokio::join!(notify_of_changes(node, &status_store, &changed), keep);
+}
+
+/// The state itself is always read from the API again.
+async fn notify_of_changes(node: &str, status_store: &StatusStore, changed: &Notify) {
+    let (mut pods, mut was_relevant) = (node_pods::watch(node, status_store), true);
+    loop {
+        let is_relevant = pods.next().await.iter().any(|pod| pod.checkpointed_version.is_some());
+        if is_relevant || was_relevant {
+            changed.notify_one();
+        }
+        was_relevant = is_relevant;
+    }
 }
 
 /// Returns only if the node's key or the saved pods cannot be read.
