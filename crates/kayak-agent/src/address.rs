@@ -3,9 +3,8 @@
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, UdpSocket};
 
-use rustix::io::Errno;
+use kayak_system::netlink::Events;
 
-use crate::netlink::{self, Events};
 use crate::status::StatusStore;
 
 /// `RTMGRP_IPV4_IFADDR` and `RTMGRP_IPV6_IFADDR` of `linux/rtnetlink.h`.
@@ -77,21 +76,11 @@ pub(crate) struct Changes(Events);
 
 impl Changes {
     pub(crate) fn listen() -> Result<Self, AddressError> {
-        netlink::subscribe(None, ADDRESSES).map(Self).map_err(AddressError::Events)
+        Events::subscribe(None, ADDRESSES).map(Self).map_err(AddressError::Events)
     }
 
     pub(crate) async fn next(&self) -> Result<(), AddressError> {
-        let mut ready = self.0.readable().await.map_err(AddressError::Events)?;
-        loop {
-            match rustix::io::read(&self.0, &mut [0; 4096]) {
-                // `NOBUFS`: the kernel dropped events.
-                Ok(_) | Err(Errno::NOBUFS) => {}
-                Err(Errno::AGAIN) => break,
-                Err(error) => return Err(AddressError::Events(error.into())),
-            }
-        }
-        ready.clear_ready();
-        Ok(())
+        self.0.next().await.and_then(|()| self.0.discard()).map_err(AddressError::Events)
     }
 }
 

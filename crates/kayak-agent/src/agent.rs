@@ -5,13 +5,13 @@ mod parts;
 use std::convert::Infallible;
 use std::io;
 use std::os::unix::process::CommandExt as _;
-use std::path::{Path, };
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use kayak_core::chain::chain;
 use kayak_core::names::KUBE_APISERVER;
-use kayak_core::node::{ NodeConfig};
+use kayak_core::node::NodeConfig;
 use kayak_core::paths::{BINARY, REPORTED_CONTROLLERS};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
@@ -20,16 +20,13 @@ use tokio::time::timeout;
 
 use crate::config::{ConfigError, read};
 use crate::content::{self, Digests};
-use crate::controllers::{ Controllers};
+use crate::controllers::Controllers;
 use crate::load_balancer::{Clients, Handover, Limits};
+use crate::runner::Runner;
+use crate::runner::retry::Retry;
 use crate::status::{StatusError, StatusStore};
 use crate::supervise::Supervisor;
-use crate::runner::Runner;
-use crate::{
-    address, certificates, checkpoint, demoted, prepare, programs,
-    remote_members, status, volumes,
-};
-use crate::runner::retry::Retry;
+use crate::{address, certificates, checkpoint, demoted, prepare, programs, remote_members, status, volumes};
 
 const OPEN_FILES: u64 = 65_536;
 const SUBJECT: &str = "configuration";
@@ -226,8 +223,6 @@ async fn wait_for_change(
     }
     Ok(())
 }
-
-
 
 async fn prepare(config: &NodeConfig, status_store: &StatusStore) {
     let mut retry = Retry::new(status_store);

@@ -8,9 +8,9 @@ use kayak_core::node::{NodeConfig, api_address_label};
 use tokio::task::JoinSet;
 
 use crate::address::{AddressError, Changes};
-use crate::netlink::{self, LinkAddress, SCOPE_HOST};
-use crate::status::StatusStore;
+use crate::link_address::{self, LinkAddress, SCOPE_HOST};
 use crate::runner::retry;
+use crate::status::StatusStore;
 
 const SUBJECT: &str = "API address";
 
@@ -49,7 +49,8 @@ pub(crate) fn start(wanted: &ApiAddress, status_store: &StatusStore, tasks: &mut
 }
 
 async fn keep(wanted: ApiAddress, status_store: StatusStore) {
-    retry::keep(&status_store, SUBJECT, "Pods may not reach the API", || follow(&wanted, &status_store)).await;
+    retry::keep(&status_store, SUBJECT, "Pods may not reach the API", || follow(&wanted, &status_store))
+        .await;
 }
 
 async fn follow(wanted: &ApiAddress, status_store: &StatusStore) -> Result<Infallible, ApiAddressError> {
@@ -63,11 +64,13 @@ async fn follow(wanted: &ApiAddress, status_store: &StatusStore) -> Result<Infal
 
 fn add(wanted: &ApiAddress) -> io::Result<()> {
     let label = Some(wanted.label.as_str());
-    netlink::add(&LinkAddress { address: wanted.address, link: LOOPBACK, scope: SCOPE_HOST, label })
+    link_address::add(&LinkAddress { address: wanted.address, link: LOOPBACK, scope: SCOPE_HOST, label })
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use std::net::UdpSocket;
 
     use super::*;

@@ -4,18 +4,18 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
+use k8s_openapi::api::core::v1::Node;
+use kayak_core::paths::KUBELET_KUBECONFIG;
 use kayak_core::ports::API_PORT;
 use kube::Client;
+use kube::api::{Api, Patch, PatchParams};
 use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
 use kube::core::Status;
 use kube::runtime::watcher;
-use k8s_openapi::api::core::v1::Node;
-use kayak_core::paths::KUBELET_KUBECONFIG;
-use kube::api::{Api, Patch, PatchParams};
 use serde_json::{Value, json};
 
-use crate::wait;
 use crate::raw::Raw;
+use crate::wait;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ClusterError {

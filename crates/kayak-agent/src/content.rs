@@ -6,10 +6,11 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use kayak_core::object::digest;
+use kayak_system::descriptor;
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use tokio::io::unix::AsyncFd;
 
-use crate::{descriptor, files};
+use crate::files;
 
 /// The digest of each file's content; `None` for a missing file.
 pub(crate) type Digests = BTreeMap<String, Option<String>>;

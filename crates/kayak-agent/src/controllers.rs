@@ -12,13 +12,12 @@ use kayak_core::names::{CONTROLLERS_CONFIG_MAP, KUBE_APISERVER};
 use kayak_core::node::NodeConfig;
 use tokio::sync::watch;
 
-use crate::{files, mirror};
 use crate::load_balancer::{self, Peers};
 use crate::status::StatusStore;
+use crate::{files, mirror};
 
 const SUBJECT: &str = "controllers";
 const FILE_SUBJECT: &str = "controllers on disk";
-
 
 /// Node name to the agent's frontend for its API servers.
 type Frontends = BTreeMap<String, SocketAddr>;

@@ -1,13 +1,12 @@
 //! Files of the node. Errors name the path.
 
 use std::ffi::OsString;
-use std::fs::Permissions;
-use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use fs_err as fs;
-use fs_err::os::unix::fs::{OpenOptionsExt, symlink};
+use fs_err::os::unix::fs::symlink;
+use kayak_system::durable;
 use serde::de::DeserializeOwned;
 
 /// Returns `None` if there is no such file.
@@ -38,17 +37,8 @@ pub(crate) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
 }
 
 fn write_with_mode(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    let directory = path.parent().unwrap_or(Path::new("/"));
-    fs::create_dir_all(directory)?;
-    let temporary = temporary_path(path);
-    let mut file =
-        fs::OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&temporary)?;
-    // An interrupted run may have left the file with other permissions.
-    file.set_permissions(Permissions::from_mode(mode))?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    fs::rename(&temporary, path)?;
-    sync_directory(directory)
+    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    durable::write(path, content, mode)
 }
 
 /// Writes into the existing file, unless it has the content already.
@@ -75,11 +65,6 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Makes new, renamed and removed entries of the directory survive a power loss.
-pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
-    fs::File::open(directory)?.sync_all()
-}
-
 /// Returns a hidden name in the same directory, which readers of the directory ignore.
 pub(crate) fn temporary_path(path: &Path) -> PathBuf {
     let mut name = OsString::from(".");
@@ -90,6 +75,8 @@ pub(crate) fn temporary_path(path: &Path) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
 
     #[test]

@@ -16,9 +16,9 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
+use crate::runner::retry::keep;
 use crate::status::StatusStore;
 use crate::tls::{Identity, TlsError, server_config};
-use crate::runner::retry::keep;
 
 /// Of each client, so that none uses up the agent's. containerd opens a few for each image.
 const CONNECTIONS: usize = 64;
@@ -49,7 +49,8 @@ impl Server {
     {
         let consequence = format!("The {} cannot listen at {}", self.subject, self.address);
         let server = &self;
-        keep(status_store, self.subject, &consequence, move || server.listen(status_store, serve.clone())).await;
+        keep(status_store, self.subject, &consequence, move || server.listen(status_store, serve.clone()))
+            .await;
     }
 
     async fn listen<F>(

@@ -15,9 +15,9 @@ use kayak_cri::v1::Container;
 use kube::api::{Api, PostParams};
 
 use crate::cluster::{self, ApiError, ClusterError};
+use crate::runner::retry::Retry;
 use crate::runtime::{self, RuntimeError};
 use crate::status::StatusStore;
-use crate::runner::retry::Retry;
 
 /// Kubernetes' default duration of a lease. Leases of a single controller last longer.
 const USUAL_DURATION: Duration = Duration::from_secs(15);

@@ -107,7 +107,15 @@ impl<T: Clone + PartialEq + Send + Sync + 'static> Mirror<T> {
             let status_store = status_store.for_reporter(&format!("{subject} by {kubeconfig}"));
             let config = watcher::Config::default().fields(fields).page_size(50);
             let kubeconfig = kubeconfig.to_owned();
-            let source = Source { kubeconfig, scope, config, reduce, subject, sender, status_store: status_store.clone() };
+            let source = Source {
+                kubeconfig,
+                scope,
+                config,
+                reduce,
+                subject,
+                sender,
+                status_store: status_store.clone(),
+            };
             let mut task = JoinSet::new();
             task.spawn(source.run());
             Arc::new(Watch { state, status_store, _task: task })
@@ -202,7 +210,8 @@ where
                 }
                 Ok(Event::InitDone) => {
                     self.status_store.resolved(&self.subject);
-                    self.sender.send_replace(State { objects: Some(std::mem::take(&mut listed)), is_current: true });
+                    self.sender
+                        .send_replace(State { objects: Some(std::mem::take(&mut listed)), is_current: true });
                 }
                 Ok(Event::Apply(object)) => self.update(key(&object), (self.reduce)(&object.into_value())),
                 Ok(Event::Delete(object)) => self.update(key(&object), None),
@@ -239,7 +248,10 @@ mod tests {
         status_store.wait(|status| status.troubles.len() == 2).await;
         drop((first, other));
         let troubles = status_store.status().troubles;
-        assert!(matches!(&troubles[..], [only] if only.contains("configmaps with `metadata.name=a`")), "{troubles:?}");
+        assert!(
+            matches!(&troubles[..], [only] if only.contains("configmaps with `metadata.name=a`")),
+            "{troubles:?}"
+        );
         drop(same);
         assert_eq!(status_store.status().troubles, [""; 0]);
     }

@@ -121,7 +121,8 @@ mod tests {
         );
         assert!(serde_json::from_str::<ObjectList<Pod>>(&list).is_err());
         let list: ObjectList<Raw<Pod>> = serde_json::from_str(&list).unwrap();
-        let parsed: Vec<_> = list.items.iter().map(|pod| (pod.name(), Pod::deserialize(&pod.value).is_ok())).collect();
+        let parsed: Vec<_> =
+            list.items.iter().map(|pod| (pod.name(), Pod::deserialize(&pod.value).is_ok())).collect();
         assert_eq!(parsed, [("broken", false), ("odd", true), ("good", true)]);
         assert_eq!(list.items[2].clone().into_value()["kind"], "Pod");
     }

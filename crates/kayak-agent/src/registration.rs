@@ -5,12 +5,11 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::status::StatusStore;
-use crate::{supervise, mirror};
+use crate::{mirror, supervise};
 
 const SUBJECT: &str = "registration";
 /// A kubelet that has just started tries to register at least every 7 s.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(10);
-
 
 /// Restarts the kubelet once each time the Node is missing.
 pub(crate) async fn run(node: String, status_store: StatusStore) {
@@ -33,7 +32,8 @@ pub(crate) async fn run(node: String, status_store: StatusStore) {
             match supervise::restart("kubelet").await {
                 Ok(()) => has_restarted = true,
                 Err(error) => {
-                    let sentence = format!("The Node `{node}` does not exist: failed to restart the kubelet: {error}.");
+                    let sentence =
+                        format!("The Node `{node}` does not exist: failed to restart the kubelet: {error}.");
                     status_store.trouble(SUBJECT, &sentence);
                 }
             }

@@ -11,8 +11,8 @@ use tokio::sync::watch;
 
 use crate::cluster::{self, ApiError, ClusterError};
 use crate::load_balancer::Peers;
-use crate::status::StatusStore;
 use crate::runner::retry::Retry;
+use crate::status::StatusStore;
 
 const SUBJECT: &str = "replicas";
 

@@ -22,8 +22,12 @@ impl Runner {
     }
 
     /// Starts a part, unless it runs with the same input already. Without an input, the part stops.
-    pub(crate) fn part<I, F>(&mut self, name: &'static str, input: Option<I>, run: impl FnOnce(I, StatusStore) -> F)
-    where
+    pub(crate) fn part<I, F>(
+        &mut self,
+        name: &'static str,
+        input: Option<I>,
+        run: impl FnOnce(I, StatusStore) -> F,
+    ) where
         I: Clone + PartialEq + Send + 'static,
         F: Future<Output = ()> + Send + 'static,
     {

@@ -4,7 +4,6 @@ use std::convert::Infallible;
 use std::io;
 use std::path::Path;
 
-use  as _;
 use kayak_core::assets::Content;
 use kayak_core::format::{self, FormatError};
 use kayak_core::join::Invitation;
@@ -14,8 +13,8 @@ use kayak_core::pki::MissingKey;
 
 use crate::files;
 use crate::mirror::{self, Data, Mirror};
-use crate::status::StatusStore;
 use crate::runner::retry::keep;
+use crate::status::StatusStore;
 
 const SUBJECT: &str = "settings";
 
@@ -37,7 +36,10 @@ pub(crate) async fn run(status_store: StatusStore) {
     keep(&status_store, SUBJECT, consequence, || follow(invitation.clone(), &status_store)).await;
 }
 
-async fn follow(mut invitation: Mirror<Data>, status_store: &StatusStore) -> Result<Infallible, SettingsError> {
+async fn follow(
+    mut invitation: Mirror<Data>,
+    status_store: &StatusStore,
+) -> Result<Infallible, SettingsError> {
     loop {
         if let Some(text) = invitation.next().await.first().and_then(|data| data.get(INVITATION_KEY)) {
             take_over(Path::new("/"), text)?;

@@ -8,6 +8,7 @@ use std::time::UNIX_EPOCH;
 use fs_err as fs;
 use kayak_core::look::Storage;
 use kayak_core::paths::{GIVEN_VOLUMES_DIR, VOLUMES_DIR};
+use kayak_system::durable::sync_directory;
 
 use crate::status::StatusStore;
 use crate::{command, files};
@@ -75,7 +76,7 @@ async fn unpack_all(given: &Path, volumes: &Path) -> io::Result<()> {
         }
         files::remove(&archive)?;
     }
-    files::sync_directory(given)?;
+    sync_directory(given)?;
     result.and(files::remove(&volumes.join(format!("{OWN}new"))))
 }
 

@@ -1,12 +1,12 @@
 //! A bundle as one stream: for containerd, or as a file that goes to another machine.
 
 use std::collections::BTreeMap;
-use std::fs::{File, Permissions};
+use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};
-use std::os::unix::fs::PermissionsExt as _;
 use std::thread;
 
 use camino::{Utf8Path, Utf8PathBuf};
+use kayak_system::durable;
 use tar::{EntryType, Header};
 
 use crate::bundle::{Bundle, Image, OpenError};
@@ -72,14 +72,11 @@ impl Bundle {
 
     fn write_export(&self, file: &Utf8Path) -> io::Result<()> {
         // A bundle holds no secrets.
-        let mode = Permissions::from_mode(0o644);
-        let mut unfinished = tempfile::Builder::new().permissions(mode).tempfile_in(files::parent(file))?;
-        let mut encoder = encoder(BufWriter::new(&mut unfinished))?;
-        self.write_archive(&mut encoder, &self.images().iter().collect::<Vec<_>>())?;
-        encoder.finish()?.flush()?;
-        unfinished.as_file().sync_all()?;
-        unfinished.persist(file)?;
-        Ok(())
+        durable::replace(file.as_ref(), 0o644, |file| {
+            let mut encoder = encoder(BufWriter::new(file))?;
+            self.write_archive(&mut encoder, &self.images().iter().collect::<Vec<_>>())?;
+            encoder.finish()?.flush()
+        })
     }
 
     fn write_archive(&self, out: impl Write, images: &[&Image]) -> io::Result<()> {

@@ -1,9 +1,10 @@
 //! File operations whose errors name the path, and the ones that must survive a power cut.
 
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io::{self};
 
 use camino::{Utf8Path, Utf8PathBuf};
+use kayak_system::durable;
 use rustix::fs::{CWD, RenameFlags};
 
 /// Why a file operation failed.
@@ -75,12 +76,8 @@ pub(crate) fn create_empty_directory(path: &Utf8Path) -> Result<(), FileError> {
 
 /// Replaces a file atomically: readers see the old content or the new one.
 pub(crate) fn replace(path: &Utf8Path, content: &[u8]) -> Result<(), FileError> {
-    let unfinished = Utf8PathBuf::from(format!("{path}.unfinished"));
-    let mut file = create(&unfinished)?;
-    file.write_all(content)
-        .and_then(|()| file.sync_all())
-        .map_err(|source| FileError::Write { path: unfinished.clone(), source })?;
-    fs::rename(&unfinished, path).map_err(|source| FileError::Commit { path: path.to_owned(), source })
+    durable::write(path.as_ref(), content, 0o644)
+        .map_err(|source| FileError::Write { path: path.to_owned(), source })
 }
 
 /// Moves a finished directory to its place. What it holds is on the disk before its name is: after

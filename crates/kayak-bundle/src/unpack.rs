@@ -1,10 +1,11 @@
 //! Taking files out of a bundle: whole images, or single programs for the machine itself.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Write as _};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt as _;
 
 use camino::{Utf8Component, Utf8Path, Utf8PathBuf};
+use kayak_system::durable;
 use tar::EntryType;
 
 use crate::bundle::{Bundle, Image};
@@ -196,7 +197,7 @@ fn copy_file(layer: File, wanted: &Utf8Path, destination: &Utf8Path) -> io::Resu
         let path = absolute(&utf8(&entry.path()?)?);
         match entry.header().entry_type() {
             EntryType::Regular if path == wanted => {
-                let mode = fs::Permissions::from_mode(entry.header().mode()?);
+                let mode = entry.header().mode()?;
                 write_file(&mut entry, mode, destination)?;
                 return Ok(Found::File);
             }
@@ -214,16 +215,9 @@ fn copy_file(layer: File, wanted: &Utf8Path, destination: &Utf8Path) -> io::Resu
     Ok(Found::Nothing)
 }
 
-fn write_file(content: &mut impl Read, mode: fs::Permissions, destination: &Utf8Path) -> io::Result<()> {
-    let parent = files::parent(destination);
-    fs::create_dir_all(parent)?;
-    let mut file = tempfile::Builder::new().permissions(mode.clone()).tempfile_in(parent)?;
-    io::copy(content, &mut file)?;
-    file.flush()?;
-    file.as_file().set_permissions(mode)?;
-    file.as_file().sync_all()?;
-    file.persist(destination)?;
-    Ok(())
+fn write_file(content: &mut impl Read, mode: u32, destination: &Utf8Path) -> io::Result<()> {
+    fs::create_dir_all(files::parent(destination))?;
+    durable::replace(destination.as_ref(), mode, |file| io::copy(content, file).map(drop))
 }
 
 /// Returns a path from the root of an image, without `.` and `..`.

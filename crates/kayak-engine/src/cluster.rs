@@ -21,8 +21,7 @@ use kayak_core::pods::{PodRow, State};
 
 use crate::agents::{Agents, Reported};
 use crate::api::{self, ApiError};
-use crate::driver::{ ClusterSpec, Driver, Mount, NodeId, NodeNetwork, NodeSpec, cluster_spec,
-};
+use crate::driver::{ClusterSpec, Driver, Mount, NodeId, NodeNetwork, NodeSpec, cluster_spec};
 use crate::programs::OWN_DIGEST;
 use crate::{failure, members};
 

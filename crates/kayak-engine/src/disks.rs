@@ -1,7 +1,6 @@
 //! Measures the disks that kayak uses, and finds out what a plan writes to them.
 
-
-use camino::{ Utf8PathBuf};
+use camino::Utf8PathBuf;
 use futures::future::join_all;
 use kayak_core::chain::chain;
 use kayak_core::cluster::{Cluster, Role};

@@ -22,7 +22,6 @@ pub mod join;
 pub mod keystore;
 mod machine;
 pub mod members;
-mod netlink;
 pub mod observe;
 pub mod pause;
 pub mod preflight;

@@ -1,7 +1,6 @@
 //! The volumes of this machine's nodes, whether they run or not.
 
 use std::io;
-use  as _;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use fs_err as fs;

@@ -6,6 +6,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, fchown};
 
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_core::pki::Secret;
+use kayak_system::durable;
 use tempfile::NamedTempFile;
 
 /// As many symbolic links as the kernel follows.
@@ -58,15 +59,8 @@ pub fn replace(
     content: &[u8],
     prepare: impl FnOnce(&File) -> io::Result<()>,
 ) -> Result<(), FileError> {
-    let write = || -> io::Result<()> {
-        let mut file = NamedTempFile::new_in(parent(path))?;
-        prepare(file.as_file())?;
-        file.write_all(content)?;
-        file.as_file().sync_all()?;
-        file.persist(path)?;
-        Ok(())
-    };
-    write().map_err(|source| FileError::Write { path: path.to_owned(), source })
+    durable::replace(path.as_ref(), 0o600, |file| prepare(file).and_then(|()| file.write_all(content)))
+        .map_err(|source| FileError::Write { path: path.to_owned(), source })
 }
 
 pub fn parent(path: &Utf8Path) -> &Utf8Path {

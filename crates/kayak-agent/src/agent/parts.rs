@@ -37,8 +37,12 @@ impl Agent {
     /// These run before anything is written: the node may have started on a full disk.
     pub(super) fn start_before_preparation(&mut self, config: &NodeConfig) {
         let (runner, peers) = (&mut self.runner, self.controllers.subscribe());
-        runner.part("NAT exemption", Some(config.clone()), |config, status| nat_exemption::run(config, peers, status));
-        runner.part("disk reserve", Some(config.controller.is_some()), |is_controller, _| disk::keep_reserve(is_controller));
+        runner.part("NAT exemption", Some(config.clone()), |config, status| {
+            nat_exemption::run(config, peers, status)
+        });
+        runner.part("disk reserve", Some(config.controller.is_some()), |is_controller, _| {
+            disk::keep_reserve(is_controller)
+        });
     }
 
     pub(super) fn start_after_preparation(&mut self, config: &NodeConfig) {
@@ -70,9 +74,13 @@ impl Agent {
             controllers::run(kubeconfig, controllers.clone())
         });
         let member = config.candidate.as_ref().and_then(|candidate| digest(&candidate.member_file));
-        runner.part("role", Role::of(config).map(|role| (role, member)), |(role, _), status| role::run(role, status));
+        runner.part("role", Role::of(config).map(|role| (role, member)), |(role, _), status| {
+            role::run(role, status)
+        });
         let vip = Vip::of(config).map(|vip| (vip, digest(&config.kubeconfig)));
-        runner.part(VIRTUAL_ADDRESS, vip, |(vip, _), status| vip::run(vip, status, self.is_stopping.subscribe()));
+        runner.part(VIRTUAL_ADDRESS, vip, |(vip, _), status| {
+            vip::run(vip, status, self.is_stopping.subscribe())
+        });
 
         let joined = || config.joined.then(|| node.clone());
         runner.part("settings", joined(), |_, status| settings::run(status));
@@ -127,4 +135,3 @@ async fn watch_addresses((addresses, link): (Vec<IpAddr>, Option<String>), statu
     let reason = chain(&error);
     status_store.trouble("address", &format!("The agent cannot watch the node's address: {reason}."));
 }
-

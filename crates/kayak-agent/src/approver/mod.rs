@@ -28,9 +28,9 @@ use kayak_core::node::Controller;
 use kube::api::Api;
 
 use crate::cluster::{self, ApiError, ClusterError};
-use crate::status::StatusStore;
-use crate::runner::retry::keep;
 use crate::mirror::{self, Data, Mirror};
+use crate::runner::retry::keep;
+use crate::status::StatusStore;
 use nodes::ConfiguredNodes;
 use queue::{Pending, Queue};
 
@@ -55,11 +55,12 @@ enum ApproverError {
     Unauthorized(#[source] ApiError),
 }
 
-
 pub(crate) async fn run(kubeconfig: String, controller: Controller, status_store: StatusStore) {
-    let requests = Mirror::of::<CertificateSigningRequest>(&kubeconfig, Api::all, "", Pending::of, &status_store);
+    let requests =
+        Mirror::of::<CertificateSigningRequest>(&kubeconfig, Api::all, "", Pending::of, &status_store);
     // Not the addresses in the Node's status: its kubelet writes those, and could claim any.
-    let nodes = [NODES_CONFIG_MAP, JOINED_CONFIG_MAP].map(|name| mirror::config_map(&kubeconfig, name, &status_store));
+    let nodes = [NODES_CONFIG_MAP, JOINED_CONFIG_MAP]
+        .map(|name| mirror::config_map(&kubeconfig, name, &status_store));
     let follow = || follow(&kubeconfig, requests.clone(), nodes.clone(), &controller, &status_store);
     keep(&status_store, SUBJECT, "Certificate requests are not approved", follow).await;
 }

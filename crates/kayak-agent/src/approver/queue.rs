@@ -11,9 +11,9 @@ use kayak_core::join::Record;
 use kayak_core::node::{Controller, Signer};
 use kube::Client;
 use kube::api::{Api, Patch, PatchParams};
-use serde_json::json;
 use serde::Deserialize as _;
 use serde_json::Value;
+use serde_json::json;
 
 use super::controller::{self, ControllerRequest, Purpose};
 use super::nodes::ConfiguredNodes;
@@ -47,7 +47,8 @@ pub(super) struct Pending {
 impl Pending {
     pub(super) fn of(object: &Value) -> Option<Self> {
         let request = CertificateSigningRequest::deserialize(object).map_err(|error| error.to_string());
-        let is_relevant = request.as_ref().map_or(true, |request| is_ours(request, true) && is_pending(request));
+        let is_relevant =
+            request.as_ref().map_or(true, |request| is_ours(request, true) && is_pending(request));
         is_relevant.then_some(Self { name: object["metadata"]["name"].as_str()?.to_owned(), request })
     }
 }
@@ -93,7 +94,9 @@ impl<'a> Queue<'a> {
             }
             self.listed.insert(name, pending);
         }
-        for name in before.keys() { self.remove(name); }
+        for name in before.keys() {
+            self.remove(name);
+        }
     }
 
     fn remove(&mut self, name: &str) {
@@ -113,7 +116,11 @@ impl<'a> Queue<'a> {
 
     /// Decides on all pending requests, and returns whether a call of the API failed. Fails only if the API does not accept the
     /// client's certificate: a new client reads the current one.
-    pub(super) async fn process(&mut self, configured: &ConfiguredNodes, joined: &BTreeMap<String, Record>) -> Result<bool, ApiError> {
+    pub(super) async fn process(
+        &mut self,
+        configured: &ConfiguredNodes,
+        joined: &BTreeMap<String, Record>,
+    ) -> Result<bool, ApiError> {
         let joined = configured.admissible(joined);
         let (mut done, mut unauthorized, mut has_failed) = (Vec::new(), None, false);
         for (name, request) in &self.pending {

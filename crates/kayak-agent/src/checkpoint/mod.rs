@@ -34,6 +34,7 @@ use crate::runtime::{self, RuntimeError};
 use crate::status::StatusStore;
 use crate::{files, pods, supervise};
 use api::FetchError;
+use kayak_system::durable::sync_directory;
 use observe::{API_TIMEOUT, Kept, NodeView, now, observe};
 pub(crate) use reserve::run as reserve_room;
 use store::{Generation, Generations, Store};
@@ -250,7 +251,7 @@ impl Checkpoint {
     /// Takes the manifest from the kubelet, and selects the newest generation for the next time.
     fn withdraw(&self) -> io::Result<()> {
         files::remove(&self.manifest)?;
-        files::sync_directory(Path::new(MANIFEST_DIR))?;
+        sync_directory(Path::new(MANIFEST_DIR))?;
         self.newest().map_or(Ok(()), |newest| self.store.select(&newest.name))
     }
 

@@ -26,9 +26,11 @@ pub(super) fn watch(node: &str, status_store: &StatusStore) -> Mirror<NodePod> {
 
 fn reduce(pod: &Value) -> Option<NodePod> {
     let metadata = &pod["metadata"];
-    let (name, has) = (metadata["name"].as_str()?, |annotation| metadata["annotations"].get(annotation).is_some());
+    let (name, has) =
+        (metadata["name"].as_str()?, |annotation| metadata["annotations"].get(annotation).is_some());
     Some(NodePod {
-        is_of_agent: has("kubernetes.io/config.mirror") && (is_checkpoint(name) || name.starts_with(PLACEHOLDER_PREFIX)),
+        is_of_agent: has("kubernetes.io/config.mirror")
+            && (is_checkpoint(name) || name.starts_with(PLACEHOLDER_PREFIX)),
         checkpointed_version: has(CHECKPOINT_ANNOTATION).then(|| metadata["resourceVersion"].to_string()),
     })
 }

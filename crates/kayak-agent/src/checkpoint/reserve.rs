@@ -1,20 +1,19 @@
 //! Counts this node's pods, and runs placeholders as [`Reserve`] decides.
 
+use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use std::convert::Infallible;
 
-use  as _;
+use kayak_core::checkpoint::COMPONENTS;
 use kayak_core::checkpoint::reserve::{PLACEHOLDER_PREFIX, Reserve};
-use kayak_core::checkpoint::{COMPONENTS, };
-use kayak_core::paths::{ MANIFEST_DIR};
+use kayak_core::paths::MANIFEST_DIR;
 
-use crate::files;
-use crate::status::StatusStore;
-use crate::runner::retry::keep;
 use super::node_pods::{self, NodePod};
+use crate::files;
 use crate::mirror::Mirror;
+use crate::runner::retry::keep;
+use crate::status::StatusStore;
 
 const SUBJECT: &str = "room for checkpoints";
 
@@ -22,8 +21,6 @@ const SUBJECT: &str = "room for checkpoints";
 const PLENTY: usize = 10;
 /// Room that stayed free for this time is not wanted by the scheduler.
 const QUIET: Duration = Duration::from_secs(20);
-
-
 
 pub(super) fn placeholder(component: &str) -> PathBuf {
     Path::new(MANIFEST_DIR).join(format!("{PLACEHOLDER_PREFIX}{component}.json"))
@@ -35,7 +32,11 @@ pub(crate) async fn run(node: String, reserve: Reserve, status_store: StatusStor
     keep(&status_store, SUBJECT, consequence, || follow(pods.clone(), &reserve, &status_store)).await;
 }
 
-async fn follow(mut pods: Mirror<NodePod>, reserve: &Reserve, status_store: &StatusStore) -> io::Result<Infallible> {
+async fn follow(
+    mut pods: Mirror<NodePod>,
+    reserve: &Reserve,
+    status_store: &StatusStore,
+) -> io::Result<Infallible> {
     let mut is_quiet = false;
     loop {
         let count = pods.current().await.iter().filter(|pod| !pod.is_of_agent).count();

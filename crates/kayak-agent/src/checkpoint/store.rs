@@ -23,6 +23,7 @@ use kayak_core::checkpoint::pod::{File, Resolved};
 use kayak_core::checkpoint::user_pods::SEALED;
 use kayak_core::checkpoint::{CURRENT, RECORD};
 use kayak_core::object::digest;
+use kayak_system::durable::sync_directory;
 
 use crate::files;
 
@@ -132,7 +133,7 @@ impl Store {
         create_file(&temporary.join(RECORD), &record, 0o600)?;
         sync_tree(&temporary)?;
         fs::rename(&temporary, &directory)?;
-        files::sync_directory(&self.root)?;
+        sync_directory(&self.root)?;
         self.prune(in_use)?;
         Ok(name)
     }
@@ -149,7 +150,7 @@ impl Store {
     /// Makes containers that start from now on use this generation.
     pub(super) fn select(&self, name: &str) -> io::Result<()> {
         files::link(&self.current(), Path::new(name))?;
-        files::sync_directory(&self.root)
+        sync_directory(&self.root)
     }
 
     pub(super) fn selected(&self) -> Option<String> {
@@ -199,7 +200,7 @@ fn sync_tree(directory: &Path) -> io::Result<()> {
             sync_tree(&entry.path())?;
         }
     }
-    files::sync_directory(directory)
+    sync_directory(directory)
 }
 
 #[cfg(test)]

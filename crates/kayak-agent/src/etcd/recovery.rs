@@ -9,6 +9,7 @@ use std::time::UNIX_EPOCH;
 
 use fs_err as fs;
 use kayak_core::component::etcd::{Order, peer_url};
+use kayak_system::durable::sync_directory;
 use serde_json::Value;
 
 use super::MemberFiles;
@@ -113,7 +114,7 @@ impl MemberFiles {
         }
         self.back_up_data()?;
         fs::rename(restored.join("member"), self.member())?;
-        files::sync_directory(&self.data_dir)?;
+        sync_directory(&self.data_dir)?;
         self.finish(Order::Restore)?;
         files::remove(&self.snapshot)?;
         Ok(files::remove(&restored)?)

@@ -16,9 +16,9 @@ use kayak_core::ports::IMAGES_PORT;
 use kayak_core::registry::{ALL_REGISTRIES, REGISTRIES_DIR, REGISTRIES_WITH_MIRRORS_DIR};
 
 use super::served::{self, Registries};
+use crate::runner::retry::keep;
 use crate::status::StatusStore;
 use crate::{content, files};
-use crate::runner::retry::keep;
 
 const HOSTS: &str = "hosts.toml";
 const SUBJECT: &str = "image mirrors";

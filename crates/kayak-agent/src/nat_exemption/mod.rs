@@ -10,15 +10,14 @@ use std::convert::Infallible;
 use std::io;
 
 use kayak_core::node::{NAT_EXEMPTION_TABLE, NodeConfig};
-use rustix::io::Errno;
+use kayak_system::netlink::Events;
 use rustix::net::netlink::NETFILTER;
 use tokio::sync::watch;
 
+use crate::command;
 use crate::load_balancer::Peers;
-use crate::netlink::Events;
-use crate::status::StatusStore;
-use crate::{command, netlink};
 use crate::runner::retry;
+use crate::status::StatusStore;
 
 const SUBJECT: &str = "NAT exemption";
 
@@ -33,7 +32,8 @@ enum ExemptionError {
 /// Writes the rules, and again when another program deletes them.
 pub(crate) async fn run(config: NodeConfig, controllers: watch::Receiver<Peers>, status_store: StatusStore) {
     let consequence = "A Service or a pod's `hostPort` may cut this node off from the API";
-    retry::keep(&status_store, SUBJECT, consequence, || keep(&config, controllers.clone(), &status_store)).await;
+    retry::keep(&status_store, SUBJECT, consequence, || keep(&config, controllers.clone(), &status_store))
+        .await;
 }
 
 async fn keep(
@@ -43,7 +43,7 @@ async fn keep(
 ) -> Result<Infallible, ExemptionError> {
     /// The bit of `NFNLGRP_NFTABLES` in linux/netfilter/nfnetlink.h.
     const NFTABLES: u32 = 1 << 6;
-    let events = netlink::subscribe(Some(NETFILTER), NFTABLES).map_err(ExemptionError::Events)?;
+    let events = Events::subscribe(Some(NETFILTER), NFTABLES).map_err(ExemptionError::Events)?;
     loop {
         let rules = rules::render(config, &controllers.borrow_and_update());
         nft(&["--file", "-"], &rules).await?;
@@ -58,8 +58,10 @@ async fn keep(
 
 /// Waits until the table does not exist any more.
 async fn wait_for_deletion(events: &Events) -> Result<(), ExemptionError> {
+    /// `NFNL_SUBSYS_NFTABLES` and `NFT_MSG_DELTABLE` in linux/netfilter/nfnetlink.h and nf_tables.h.
+    const DELETED_TABLE: u16 = 10 << 8 | 2;
     loop {
-        next_deletion(events).await.map_err(ExemptionError::Events)?;
+        events.next_of_kind(DELETED_TABLE).await.map_err(ExemptionError::Events)?;
         let tables = nft(&["list", "tables", "inet"], "").await?;
         if !tables.lines().any(|line| line.split(' ').next_back() == Some(NAT_EXEMPTION_TABLE)) {
             return Ok(());
@@ -69,35 +71,6 @@ async fn wait_for_deletion(events: &Events) -> Result<(), ExemptionError> {
 
 async fn nft(arguments: &[&str], input: &str) -> Result<String, ExemptionError> {
     command::run("nft", arguments, input).await.map_err(ExemptionError::Nft)
-}
-
-/// Waits until a table was deleted. If the kernel dropped events, a deletion may be among them.
-async fn next_deletion(events: &Events) -> io::Result<()> {
-    let mut buffer = vec![0; 1 << 16];
-    loop {
-        let mut ready = events.readable().await?;
-        match rustix::io::read(events, buffer.as_mut_slice()) {
-            Ok(length) if !has_deletion(&buffer[..length]) => {}
-            Ok(_) | Err(Errno::NOBUFS) => return Ok(()),
-            Err(Errno::AGAIN) => ready.clear_ready(),
-            Err(error) => return Err(error.into()),
-        }
-    }
-}
-
-/// Whether a datagram has a message about a deleted table. Messages begin with their length (4 bytes) and kind (2
-/// bytes).
-fn has_deletion(mut datagram: &[u8]) -> bool {
-    /// `NFNL_SUBSYS_NFTABLES` and `NFT_MSG_DELTABLE` in linux/netfilter/nfnetlink.h and nf_tables.h.
-    const DELETED_TABLE: u16 = 10 << 8 | 2;
-    while let Some((length, rest)) = datagram.split_first_chunk() {
-        if rest.starts_with(&DELETED_TABLE.to_ne_bytes()) {
-            return true;
-        }
-        let length = usize::try_from(u32::from_ne_bytes(*length)).unwrap_or(usize::MAX).max(length.len());
-        datagram = datagram.get(length.next_multiple_of(4)..).unwrap_or_default();
-    }
-    false
 }
 
 #[cfg(test)]

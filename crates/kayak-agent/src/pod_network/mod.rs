@@ -14,17 +14,16 @@ use ipnet::{AddrParseError, IpNet};
 use kayak_core::chain::chain;
 use kayak_core::node::{NodeConfig, PodNetworkConfig};
 use kayak_core::paths::CNI_CONFIG_DIR;
-use  as _;
 use serde_json::json;
 
 use crate::cluster::{self, ClusterError};
 use crate::files;
-use crate::status::StatusStore;
 use crate::mirror::{self, Mirror};
 use crate::runner::retry;
+use crate::status::StatusStore;
 use conflist::Conflist;
-use serde_json::Value;
 use kayak_core::object::list;
+use serde_json::Value;
 
 const FILE: &str = "10-kayak.conflist";
 const SUBJECT: &str = "pod network";
@@ -69,7 +68,8 @@ async fn run(config: &NodeConfig, network: &PodNetworkConfig, status_store: &Sta
     }
     let node = mirror::own_node(&config.name, status_store);
     let consequence = "The pod network of this node is not up to date";
-    retry::keep(status_store, SUBJECT, consequence, || follow(config, network, node.clone(), status_store)).await;
+    retry::keep(status_store, SUBJECT, consequence, || follow(config, network, node.clone(), status_store))
+        .await;
 }
 
 async fn follow(

@@ -9,23 +9,23 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use fs_err::{self as fs, File};
-use  as _;
 use kayak_core::chain::chain;
 use kayak_core::format::AGENT;
 use kayak_core::names::{AGENT_DIGEST, KUBE_APISERVER, UPDATE_FROM};
 use kayak_core::node::Status;
 use kayak_core::object::digest;
 use kayak_core::ports::IMAGES_PORT;
+use kayak_system::durable::sync_directory;
 use rustix::process::{Signal, getpid, kill_process};
 use serde_json::{Value, json};
 
 use super::{URL_PATH, install};
 use crate::cluster::{self, ClusterError};
 use crate::http_client::{self, HttpError};
-use crate::status::StatusStore;
-use crate::{files, images};
 use crate::mirror::{self, Mirror};
 use crate::runner::retry::Retry;
+use crate::status::StatusStore;
+use crate::{files, images};
 
 const ARCHIVES: &str = "/var/lib/kayak/programs";
 const DOWNLOAD: &str = "/var/lib/kayak/programs/download.tar";
@@ -98,7 +98,11 @@ pub(crate) async fn run(node: String, status_store: StatusStore) {
 }
 
 /// Reports this agent when its units work, until it is asked to update the node.
-async fn follow(node: &str, mut object: Mirror<Value>, status_store: &StatusStore) -> Result<(), JoinedError> {
+async fn follow(
+    node: &str,
+    mut object: Mirror<Value>,
+    status_store: &StatusStore,
+) -> Result<(), JoinedError> {
     let works = |status: &Status| !status.units.is_empty() && status.units.values().all(|unit| unit.ready);
     let (mut own, mut annotations) = (None, Value::Null);
     loop {
@@ -113,7 +117,8 @@ async fn follow(node: &str, mut object: Mirror<Value>, status_store: &StatusStor
                 files::remove(Path::new(DOWNLOAD))?;
                 return Err(error);
             }
-            let annotated = cluster::annotate_node(node, json!({ UPDATE_FROM: null, AGENT_DIGEST: "" })).await;
+            let annotated =
+                cluster::annotate_node(node, json!({ UPDATE_FROM: null, AGENT_DIGEST: "" })).await;
             kill_process(getpid(), Signal::HUP).map_err(io::Error::from)?;
             return Ok(annotated?);
         }
@@ -128,7 +133,7 @@ async fn follow(node: &str, mut object: Mirror<Value>, status_store: &StatusStor
 fn confirm() -> io::Result<String> {
     if fs::exists(UNCONFIRMED)? {
         fs::rename(UNCONFIRMED, archive_path()?)?;
-        files::sync_directory(Path::new(ARCHIVES))?;
+        sync_directory(Path::new(ARCHIVES))?;
     }
     Ok(format!("{AGENT}-{}", digest(&fs::read("/proc/self/exe")?)))
 }

@@ -1,14 +1,13 @@
 //! Follows the cluster's CA on a machine that joined. `kayak certs rotate-ca` replaces it, and writes the files of its own
 //! machine's nodes only.
 
+use std::convert::Infallible;
 use std::io;
 use std::path::Path;
 use std::time::Duration;
-use std::convert::Infallible;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use  as _;
 use kayak_core::chain::chain;
 use kayak_core::names::{CA_ANNOTATION, CA_KEY, SHARED_SECRETS_CONFIG_MAP};
 use kayak_core::object::short_digest;
@@ -23,9 +22,9 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 use super::request::{CertificateRequest, Issued, RequestError};
 use crate::cluster::{self, ClusterError};
 use crate::files;
+use crate::mirror::{self, Data, Mirror};
 use crate::status::StatusStore;
 use crate::tls::{self, TlsError};
-use crate::mirror::{self, Data, Mirror};
 
 const SUBJECT: &str = "cluster CA";
 /// Each attempt may request a certificate.
@@ -59,7 +58,11 @@ pub(crate) async fn run(node: String, status_store: StatusStore) {
     }
 }
 
-async fn follow(node: &str, mut secrets: Mirror<Data>, status_store: &StatusStore) -> Result<Infallible, AuthorityError> {
+async fn follow(
+    node: &str,
+    mut secrets: Mirror<Data>,
+    status_store: &StatusStore,
+) -> Result<Infallible, AuthorityError> {
     loop {
         // A cluster that an older kayak manages may not publish the CA.
         let Some(ca) = secrets.next().await.pop().and_then(|mut data| data.remove(CA_KEY)) else { continue };
@@ -125,7 +128,6 @@ fn is_signed_by(certificate: &CertificateDer<'_>, ca: &str) -> bool {
         _ => false,
     }
 }
-
 
 #[cfg(test)]
 mod tests {

@@ -8,11 +8,10 @@ mod credentials;
 mod request;
 
 use std::convert::Infallible;
-use std::time::Duration;
 use std::error::Error;
+use std::time::Duration;
 
-use futures::{ as _,  as _, };
-use k8s_openapi::api::core::v1::{ Event, };
+use k8s_openapi::api::core::v1::Event;
 use kayak_core::chain::chain;
 use kayak_core::names::{SHARED_SECRETS_CONFIG_MAP, SHARED_SECRETS_KEY};
 use kayak_core::node::{Candidate, NodeConfig};
@@ -22,8 +21,8 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use crate::cluster::{self, ApiError, ClusterError};
-use crate::status::StatusStore;
 use crate::mirror::{self, Data, Mirror};
+use crate::status::StatusStore;
 use change::{RoleChange, RoleChangeError};
 use serde_json::Value;
 
@@ -64,7 +63,8 @@ pub(crate) async fn run(role: Role, status_store: StatusStore) {
         let Err(error) = Box::pin(follow(&role, &mut node, &mut secrets, &status_store, &mut reported)).await;
         let sentence =
             format!("The role of the node `{}` does not match its label: {}.", role.node, chain(&error));
-        let is_waiting = matches!(error, RoleError::Cluster(_) | RoleError::Promote(RoleChangeError::OtherChanges(_)));
+        let is_waiting =
+            matches!(error, RoleError::Cluster(_) | RoleError::Promote(RoleChangeError::OtherChanges(_)));
         if is_waiting {
             status_store.transient_trouble(SUBJECT, &sentence);
         } else {
@@ -94,7 +94,8 @@ async fn follow(
             let labels = serde_json::from_value(object["metadata"]["labels"].take()).ok();
             let client = cluster::client(KUBELET_KUBECONFIG).await.map_err(RoleError::Cluster)?;
             if role.candidate.label.is_among(labels.as_ref()) {
-                let digest = secrets.current().await.pop().and_then(|mut data| data.remove(SHARED_SECRETS_KEY));
+                let digest =
+                    secrets.current().await.pop().and_then(|mut data| data.remove(SHARED_SECRETS_KEY));
                 change.promote(&client, digest.as_deref()).await.map_err(RoleError::Promote)?;
             } else {
                 change.demote(&client).await.map_err(RoleError::Demote)?;

@@ -42,7 +42,8 @@ impl Watches {
         Self {
             nodes: Mirror::of::<core::Node>(kubeconfig, Api::all, "", Node::of, status_store),
             endpoints: Mirror::of::<EndpointSlice>(kubeconfig, Api::all, "", Endpoints::of, status_store),
-            approved: [NODES_CONFIG_MAP, JOINED_CONFIG_MAP].map(|name| mirror::config_map(kubeconfig, name, status_store)),
+            approved: [NODES_CONFIG_MAP, JOINED_CONFIG_MAP]
+                .map(|name| mirror::config_map(kubeconfig, name, status_store)),
             liveness: Liveness::default(),
         }
     }
@@ -80,7 +81,10 @@ pub(crate) async fn run(config: NodeConfig, etcd: etcd::Client, status_store: St
             watches = None;
             Facts::default()
         } else {
-            watches.get_or_insert_with(|| Watches::start(&config.kubeconfig, &status_store)).facts(&config.services).await
+            watches
+                .get_or_insert_with(|| Watches::start(&config.kubeconfig, &status_store))
+                .facts(&config.services)
+                .await
         };
         let done = timeout(TIMEOUT, reconcile(&config, &etcd, &services, facts)).await;
         let done = done.unwrap_or_else(|late| Err(late.into()));

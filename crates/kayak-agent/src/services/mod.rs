@@ -17,16 +17,16 @@ use kayak_core::node::{NodeConfig, vip_label};
 use kayak_core::paths::KUBELET_KUBECONFIG;
 use kayak_core::services::{Host, Mode, Node, PORTS_ANNOTATION, Service};
 use kayak_core::sockets::listeners;
-use kube::api::{Api, };
+use kube::api::Api;
+use serde_json::Value;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
-use serde_json::Value;
 
 use crate::cluster;
 use crate::mirror::{self, Mirror};
+use crate::runner::retry::Retry;
 use crate::status::StatusStore;
 use crate::vip::link::{Held, VirtualAddress};
-use crate::runner::retry::Retry;
 
 const SUBJECT: &str = "services";
 /// The kernel has no events for new listeners.
@@ -37,7 +37,13 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) type Failure = Box<dyn Error + Send + Sync>;
 
 fn watch_services(status_store: &StatusStore) -> Mirror<Service> {
-    Mirror::of::<core::Service>(KUBELET_KUBECONFIG, Api::all, "spec.type=LoadBalancer", Service::of, status_store)
+    Mirror::of::<core::Service>(
+        KUBELET_KUBECONFIG,
+        Api::all,
+        "spec.type=LoadBalancer",
+        Service::of,
+        status_store,
+    )
 }
 
 /// What a node needs of its configuration. Other changes must not take its addresses away.

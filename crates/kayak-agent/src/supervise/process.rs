@@ -8,14 +8,13 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use kayak_core::node::Unit;
+use kayak_system::descriptor;
 use rustix::io::Errno;
 use rustix::process::{
     Pid, PidfdFlags, Signal, WaitId, WaitIdOptions, pidfd_open, pidfd_send_signal, waitid,
 };
 use tokio::io::unix::AsyncFd;
 use tokio::time::timeout;
-
-use crate::descriptor;
 
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Until SIGKILL follows SIGTERM. init gives the agent more time than two units need.

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 use super::announce;
 use crate::address::{AddressError, is_here};
-use crate::netlink::{self, LinkAddress, SCOPE_GLOBAL};
+use crate::link_address::{self, LinkAddress, SCOPE_GLOBAL};
 use crate::pod_network::link::{self, LinkError as UnknownLink};
 
 #[derive(Debug, thiserror::Error)]
@@ -55,7 +55,7 @@ impl VirtualAddress {
     pub(crate) fn add(&self) -> Result<Held, LinkError> {
         let (address, link) = (self.address, self.link()?);
         let link_address = LinkAddress { label: Some(&self.label), ..on_link(address, &link)? };
-        netlink::add(&link_address).map_err(|source| LinkError::Add {
+        link_address::add(&link_address).map_err(|source| LinkError::Add {
             address,
             link: link.clone(),
             source,
@@ -100,7 +100,7 @@ impl Drop for Held {
 }
 
 fn remove(address: IpAddr, link: &str) -> Result<(), LinkError> {
-    let deleted = netlink::delete(&on_link(address, link)?);
+    let deleted = link_address::delete(&on_link(address, link)?);
     deleted.map_err(|source| LinkError::Remove { address, link: link.to_owned(), source })
 }
 

@@ -1,8 +1,8 @@
 //! What a driver needs to know of a cluster.
 
 use crate::driver::{ClusterNetwork, ClusterSpec, Tunnel};
-use kayak_core::cluster::{Cluster, };
-use kayak_core::config::{NetworkMode, };
+use kayak_core::cluster::Cluster;
+use kayak_core::config::NetworkMode;
 use kayak_core::dns::is_relay;
 use kayak_core::firewall::Exposure;
 

@@ -13,7 +13,6 @@ use time::{Duration, OffsetDateTime};
 use crate::api::{self, ApiError};
 use crate::keystore::{KeyError, random};
 
-pub use super::authority::ca_hash;
 
 const KIND: &str = "bootstrap.kubernetes.io/token";
 

@@ -11,6 +11,7 @@ use kayak_core::cluster::{Cluster, InterfaceAddress};
 use kayak_core::firewall::Closed;
 use kayak_core::plan::Fact;
 use kayak_core::preflight::{Interface, Network, OtherCluster, Route};
+use kayak_system::netlink::{Message, Netlink, attribute, attributes, nested, number, text};
 use rustix::io::Errno;
 use rustix::net::netlink::NETFILTER;
 
@@ -19,7 +20,6 @@ use crate::dirs::Dirs;
 use crate::driver::cluster_spec;
 use crate::driver::local::cgroup::Hierarchies;
 use crate::driver::local::{LocalError, network as names, paths};
-use crate::netlink::{Message, Netlink, attribute, attributes, nested, number, text};
 
 // linux/rtnetlink.h, linux/if_link.h, linux/if_addr.h: a message is a header of fixed length, then attributes.
 const NEW_LINK: u16 = 16;
@@ -214,7 +214,7 @@ pub(super) fn supports_link(kind: &str) -> Fact<bool> {
 
 /// Checks whether the kernel supports nftables, by reading the generation of its rules.
 pub(super) fn supports_nftables() -> Fact<bool> {
-    let read = Netlink::open(Some(NETFILTER)).and_then(|kernel| kernel.get(GET_GENERATION, &[0; FILTER]));
+    let read = Netlink::open(Some(NETFILTER)).and_then(|kernel| kernel.send(GET_GENERATION, &[0; FILTER]));
     match read.map_err(|error| (Errno::from_io_error(&error), error)) {
         Ok(_) => Fact::Known(true),
         Err((Some(Errno::INVAL | Errno::OPNOTSUPP | Errno::PROTONOSUPPORT), _)) => Fact::Known(false),

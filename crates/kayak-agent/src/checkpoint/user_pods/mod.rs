@@ -29,10 +29,10 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::api::{self, FetchError};
+use super::node_pods;
 use super::observe::{API_TIMEOUT, now};
 use crate::runtime;
 use crate::status::StatusStore;
-use super::node_pods;
 #[cfg(fuzzing)]
 pub use fuzz::decode;
 use node_key::NodeKey;
@@ -258,7 +258,9 @@ pub(super) fn at_boot(status_store: &StatusStore) {
 fn trouble(status_store: &StatusStore, error: &UserPodError) {
     let sentence = format!("The checkpoints of pods are not up to date: {}.", chain(error));
     match error {
-        UserPodError::Fetch(error) if error.is_transient() => status_store.transient_trouble(SUBJECT, &sentence),
+        UserPodError::Fetch(error) if error.is_transient() => {
+            status_store.transient_trouble(SUBJECT, &sentence)
+        }
         UserPodError::Fetch(_) | UserPodError::File(_) => status_store.trouble(SUBJECT, &sentence),
     }
 }

@@ -7,6 +7,7 @@ use std::os::unix::fs::{DirBuilderExt as _, FileTypeExt as _, MetadataExt as _, 
 
 use camino::{Utf8Path, Utf8PathBuf};
 use fs_err as fs;
+use kayak_system::durable;
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, XattrFlags};
 use rustix::mount::UnmountFlags;
 
@@ -25,11 +26,7 @@ pub(crate) fn empty_directory(path: &Utf8Path) -> Result<(), LocalError> {
 
 /// Writes a file atomically, even if the machine loses power.
 pub(crate) fn write(path: &Utf8Path, content: &[u8]) -> Result<(), LocalError> {
-    let partial = Utf8PathBuf::from(format!("{path}.partial"));
-    let mut file = fs::File::create(&partial)?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    Ok(fs::rename(&partial, path)?)
+    Ok(durable::write(path.as_ref(), content, 0o644)?)
 }
 
 pub(crate) fn read(path: &Utf8Path) -> Result<Option<Vec<u8>>, LocalError> {

@@ -7,6 +7,7 @@ use camino::Utf8Path;
 use kayak_core::assets::{CLUSTER_FILE, Content};
 use kayak_core::cluster::{Cluster, Placement};
 use kayak_core::format;
+use kayak_system::durable;
 use serde::{Deserialize, Serialize};
 
 use crate::asset_dir::{self, Write};
@@ -94,11 +95,7 @@ impl Record {
     pub fn write(&self, path: &Utf8Path) -> Result<(), Cause> {
         let directory = path.parent().unwrap_or(path);
         disk::create_directory(directory, 0o700)?;
-        let mut file = tempfile::NamedTempFile::new_in(directory)?;
-        file.write_all(format::write(self)?.as_bytes())?;
-        file.as_file().sync_all()?;
-        file.persist(path)?;
-        Ok(fs_err::File::open(directory)?.sync_all()?)
+        Ok(durable::write(path.as_ref(), format::write(self)?.as_bytes(), 0o600)?)
     }
 
     /// Replaces the files by those of an asset directory.

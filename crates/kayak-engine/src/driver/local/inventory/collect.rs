@@ -7,11 +7,11 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_core::preflight::Interface;
+use kayak_system::netlink::{Netlink, attributes, text};
 
 use crate::driver::Kind;
 use crate::driver::local::cgroup::Hierarchies;
 use crate::driver::local::{LocalError, Paths, disk, network, paths, settings};
-use crate::netlink::{Netlink, attributes, text};
 use crate::preflight::interfaces;
 
 /// The directories in which a program could leave files, and how many levels of each are listed.

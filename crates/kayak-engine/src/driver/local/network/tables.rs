@@ -2,10 +2,9 @@
 
 use std::io;
 
+use kayak_system::netlink::{Netlink, attributes, text};
 use rustix::io::Errno;
 use rustix::net::netlink::NETFILTER;
-
-use crate::netlink::{Netlink, attributes, text};
 
 // linux/netfilter/nfnetlink.h, linux/netfilter/nf_tables.h.
 const GET_TABLE: u16 = 10 << 8 | 1;
@@ -43,7 +42,7 @@ fn table(body: &[u8]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::netlink::attribute;
+    use kayak_system::netlink::attribute;
 
     #[test]
     fn tables_are_named_by_family_and_name() {

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use kayak_core::chain::chain;
+use kayak_system::netlink::Events;
 use rustix::net::netlink::NETFILTER;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -14,7 +15,6 @@ use crate::driver::ClusterSpec;
 use crate::driver::local::lifecycle::recorded_network;
 use crate::driver::local::network::{Tools, firewall, isolation};
 use crate::driver::local::{LocalError, Paths, paths};
-use crate::netlink::Events;
 
 /// The bit of `NFNLGRP_NFTABLES` in linux/netfilter/nfnetlink.h.
 const NFTABLES: u32 = 1 << 6;

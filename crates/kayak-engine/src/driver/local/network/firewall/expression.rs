@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use kayak_core::firewall::{Comparison, Expression, Field, Match, Verdict};
-
-use crate::netlink::{attributes, text};
+use kayak_system::netlink::{attributes, text};
 
 #[derive(Clone, Copy)]
 pub(super) struct Attributes<'a>(pub(super) &'a [u8]);

@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use kayak_core::firewall::{Backend, Chain, Element, Family, Hook, Rule, Sets, Table};
+use kayak_system::netlink::{Netlink, attribute, attributes, nested};
 use rustix::io::Errno;
 use rustix::net::netlink::NETFILTER;
 
 use super::expression::{self, Attributes};
 use crate::driver::local::network::component_tables;
-use crate::netlink::{Netlink, attribute, attributes, nested};
 
 const SUBSYSTEM: u16 = 10 << 8;
 const NEW_TABLE: u16 = SUBSYSTEM;
@@ -125,7 +125,7 @@ fn rule(rule: Attributes<'_>, key_lengths: &BTreeMap<String, usize>) -> Rule {
     let handle = rule.get(3).and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes);
     // nft keeps a comment in the user data, as type 0 and a length. iptables has a match for it.
     let comment = match rule.get(7) {
-        Some([0, length, text @ ..]) => text.get(..usize::from(*length)).map(crate::netlink::text),
+        Some([0, length, text @ ..]) => text.get(..usize::from(*length)).map(kayak_system::netlink::text),
         _ => expressions(rule).find_map(|(name, data)| expression::comment(&name, data)),
     };
     let decoded = expressions(rule).flat_map(|(name, data)| expression::decode(&name, data, key_lengths));
@@ -196,7 +196,7 @@ impl Sets for KernelSets {
 fn element((family, table, set, key): &Query) -> Element {
     let elements = nested(3, &nested(1, &nested(1, &attribute(1, key))));
     let request = [header(*family), name(1, table), name(2, set), elements].concat();
-    match Netlink::open(Some(NETFILTER)).and_then(|kernel| kernel.get(GET_ELEMENT, &request)) {
+    match Netlink::open(Some(NETFILTER)).and_then(|kernel| kernel.send(GET_ELEMENT, &request)) {
         Ok(messages) => {
             let element =
                 messages.first().and_then(|(_, body)| Attributes(body.get(HEADER..)?).nested(3)?.nested(1));

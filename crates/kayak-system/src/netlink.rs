@@ -1,4 +1,4 @@
-//! A minimal netlink client for links, addresses, routes and nftables.
+//! A minimal netlink client for links, addresses, routes, nftables and connection tracking.
 //!
 //! Hand-written: the `netlink-packet-*` crates parse every attribute of a message and fail on those that newer kernels
 //! changed (rust-netlink/netlink-packet-route#54, #151), and preflight has to read any link of any machine. This client
@@ -30,20 +30,20 @@ const BATCH_BEGIN: u16 = 16;
 const NFTABLES_BATCH: [u8; 4] = [0, 0, 0, 10];
 
 /// The message type, and the payload after the header.
-pub(crate) type Message = (u16, Vec<u8>);
+pub type Message = (u16, Vec<u8>);
 
-pub(crate) struct Netlink(OwnedFd, Option<Protocol>);
+pub struct Netlink(OwnedFd, Option<Protocol>);
 
 impl Netlink {
     /// `None` is `NETLINK_ROUTE`.
-    pub(crate) fn open(protocol: Option<Protocol>) -> io::Result<Self> {
+    pub fn open(protocol: Option<Protocol>) -> io::Result<Self> {
         Ok(Self(
             socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, protocol)?,
             protocol,
         ))
     }
 
-    pub(crate) fn list(&self, kind: u16, body: &[u8]) -> io::Result<Vec<Message>> {
+    pub fn list(&self, kind: u16, body: &[u8]) -> io::Result<Vec<Message>> {
         let mut retries = 0..10;
         loop {
             // On another socket, which keeps the rest of an interrupted list.
@@ -54,37 +54,48 @@ impl Netlink {
         }
     }
 
-    pub(crate) fn create(&self, kind: u16, body: &[u8]) -> io::Result<Vec<Message>> {
+    /// Passes on the body of each entry of a list that may be too long to keep.
+    pub fn for_each(&self, kind: u16, body: &[u8], mut entry: impl FnMut(&[u8])) -> io::Result<()> {
+        self.transmit(&message(kind, REQUEST | DUMP, body)?)?;
+        self.receive(&mut |_, body| entry(body))
+    }
+
+    pub fn create(&self, kind: u16, body: &[u8]) -> io::Result<Vec<Message>> {
         self.request(kind, REQUEST | ACKNOWLEDGE | CREATE | EXCLUSIVE, body)
     }
 
-    pub(crate) fn get(&self, kind: u16, body: &[u8]) -> io::Result<Vec<Message>> {
+    /// Sends a request that reads or deletes one object.
+    pub fn send(&self, kind: u16, body: &[u8]) -> io::Result<Vec<Message>> {
         self.request(kind, REQUEST | ACKNOWLEDGE, body)
     }
 
     /// Sends a transaction of nftables without its end, so that the kernel checks it and discards it. Returns the first error.
-    pub(crate) fn rehearse(&self, changes: &[Message]) -> io::Result<()> {
+    pub fn rehearse(&self, changes: &[Message]) -> io::Result<()> {
         let mut batch = message(BATCH_BEGIN, REQUEST, &NFTABLES_BATCH)?;
         for (kind, body) in changes {
             batch.extend(message(*kind, REQUEST | ACKNOWLEDGE | CREATE, body)?);
         }
-        sendto(&self.0, &batch, SendFlags::empty(), &SocketAddrNetlink::new(0, 0))?;
-        changes.iter().try_for_each(|_| self.receive().map(drop))
+        self.transmit(&batch)?;
+        changes.iter().try_for_each(|_| self.receive(&mut |_, _| {}))
     }
 
     fn request(&self, kind: u16, flags: u16, body: &[u8]) -> io::Result<Vec<Message>> {
-        let request = message(kind, flags, body)?;
-        sendto(&self.0, &request, SendFlags::empty(), &SocketAddrNetlink::new(0, 0))?;
-        self.receive()
+        self.transmit(&message(kind, flags, body)?)?;
+        let mut messages = Vec::new();
+        self.receive(&mut |kind, body| messages.push((kind, body.to_vec())))?;
+        Ok(messages)
     }
 
-    fn receive(&self) -> io::Result<Vec<Message>> {
-        let mut messages = Vec::new();
+    fn transmit(&self, bytes: &[u8]) -> io::Result<()> {
+        Ok(sendto(&self.0, bytes, SendFlags::empty(), &SocketAddrNetlink::new(0, 0)).map(drop)?)
+    }
+
+    fn receive(&self, each: &mut dyn FnMut(u16, &[u8])) -> io::Result<()> {
         let mut buffer = vec![0; 1 << 16];
         loop {
-            let (_, length) = recv(&self.0, buffer.as_mut_slice(), RecvFlags::empty())?;
-            if parse(&buffer[..length], &mut messages)? {
-                return Ok(messages);
+            let (length, _) = recv(&self.0, buffer.as_mut_slice(), RecvFlags::empty())?;
+            if parse(&buffer[..length], each)? {
+                return Ok(());
             }
         }
     }
@@ -96,25 +107,39 @@ fn message(kind: u16, flags: u16, body: &[u8]) -> io::Result<Vec<u8>> {
     Ok([&length.to_ne_bytes()[..], &kind.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8], body].concat())
 }
 
-/// Notifications of the kernel, without their content.
-pub(crate) struct Events(AsyncFd<OwnedFd>);
+/// Notifications of the kernel, without their content: read the state again after each.
+pub struct Events(AsyncFd<OwnedFd>);
 
 impl Events {
-    #[expect(
-        deprecated,
-        reason = "the successor of `AsyncFd::new` is unsafe, for the sake of other types than `OwnedFd`"
-    )]
-    pub(crate) fn subscribe(protocol: Option<Protocol>, groups: u32) -> io::Result<Self> {
+    /// `groups` is a bit mask of the kernel's multicast groups.
+    pub fn subscribe(protocol: Option<Protocol>, groups: u32) -> io::Result<Self> {
         let Netlink(socket, _) = Netlink::open(protocol)?;
         rustix::net::bind(&socket, &SocketAddrNetlink::new(0, groups))?;
-        Ok(Self(AsyncFd::new(socket)?))
+        Ok(Self(crate::descriptor::watch(socket)?))
     }
 
-    pub(crate) async fn next(&self) -> io::Result<()> {
+    pub async fn next(&self) -> io::Result<()> {
         self.0.async_io(Interest::READABLE | Interest::ERROR, |_| self.take_one()).await
     }
 
-    pub(crate) fn discard(&self) -> io::Result<()> {
+    /// Waits for a notification of this type. If the kernel dropped notifications, it may be among them.
+    pub async fn next_of_kind(&self, kind: u16) -> io::Result<()> {
+        let mut buffer = vec![0; 1 << 16];
+        loop {
+            let read = |socket: &OwnedFd| Ok(recv(socket, buffer.as_mut_slice(), RecvFlags::DONTWAIT)?.0);
+            let length = match self.0.async_io(Interest::READABLE | Interest::ERROR, read).await {
+                Err(error) if Errno::from_io_error(&error) == Some(Errno::NOBUFS) => return Ok(()),
+                length => length?,
+            };
+            let mut kinds = Vec::new();
+            parse(&buffer[..length], &mut |kind, _| kinds.push(kind))?;
+            if kinds.contains(&kind) {
+                return Ok(());
+            }
+        }
+    }
+
+    pub fn discard(&self) -> io::Result<()> {
         loop {
             match self.take_one() {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
@@ -132,8 +157,8 @@ impl Events {
     }
 }
 
-/// Appends the messages of a datagram. Returns whether it was the last one.
-fn parse(mut datagram: &[u8], messages: &mut Vec<Message>) -> io::Result<bool> {
+/// Passes on the messages of a datagram. Returns whether it was the last one.
+fn parse(mut datagram: &[u8], each: &mut dyn FnMut(u16, &[u8])) -> io::Result<bool> {
     while let Some(length) = number(datagram, 0).and_then(|length| usize::try_from(length).ok()) {
         let message = datagram.get(..length).filter(|message| message.len() >= HEADER);
         let message = message.ok_or_else(|| io::Error::other("the kernel's answer is truncated"))?;
@@ -147,7 +172,7 @@ fn parse(mut datagram: &[u8], messages: &mut Vec<Message>) -> io::Result<bool> {
                 let code = number(message, HEADER).map_or(0, u32::cast_signed);
                 return if code == 0 { Ok(true) } else { Err(Errno::from_raw_os_error(-code).into()) };
             }
-            _ => messages.push((kind, message[HEADER..].to_vec())),
+            _ => each(kind, &message[HEADER..]),
         }
         datagram = datagram.get(length.next_multiple_of(4)..).unwrap_or_default();
     }
@@ -155,7 +180,7 @@ fn parse(mut datagram: &[u8], messages: &mut Vec<Message>) -> io::Result<bool> {
 }
 
 /// Yields types and values.
-pub(crate) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+pub fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     std::iter::from_fn(move || {
         let length = usize::from(short(bytes, 0)?);
         let (kind, value) = (short(bytes, 2)? & 0x3fff, bytes.get(4..length)?);
@@ -164,7 +189,7 @@ pub(crate) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])>
     })
 }
 
-pub(crate) fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
+pub fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
     let length = u16::try_from(4 + value.len()).unwrap_or(u16::MAX);
     let mut bytes = length.to_ne_bytes().to_vec();
     bytes.extend(kind.to_ne_bytes());
@@ -173,17 +198,17 @@ pub(crate) fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
     bytes
 }
 
-pub(crate) fn nested(kind: u16, attributes: &[u8]) -> Vec<u8> {
+pub fn nested(kind: u16, attributes: &[u8]) -> Vec<u8> {
     attribute(kind | NESTED, attributes)
 }
 
 /// Reads a string that ends with a zero byte.
-pub(crate) fn text(value: &[u8]) -> String {
+pub fn text(value: &[u8]) -> String {
     String::from_utf8_lossy(value).trim_end_matches('\0').to_owned()
 }
 
 /// Reads a number in native byte order.
-pub(crate) fn number(bytes: &[u8], at: usize) -> Option<u32> {
+pub fn number(bytes: &[u8], at: usize) -> Option<u32> {
     Some(u32::from_ne_bytes(bytes.get(at..at + 4)?.try_into().ok()?))
 }
 
@@ -199,6 +224,10 @@ mod tests {
         let mut bytes = super::message(kind, 0, body).unwrap();
         bytes.resize(bytes.len().next_multiple_of(4), 0);
         bytes
+    }
+
+    fn parse(datagram: &[u8], messages: &mut Vec<Message>) -> io::Result<bool> {
+        super::parse(datagram, &mut |kind, body| messages.push((kind, body.to_vec())))
     }
 
     #[test]

@@ -11,6 +11,6 @@ use tokio::io::unix::AsyncFd;
     reason = "its successor is unsafe, for the sake of types that change or close their descriptor; \
               an `OwnedFd` does neither"
 )]
-pub(crate) fn watch(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
+pub fn watch(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     AsyncFd::new(descriptor)
 }
