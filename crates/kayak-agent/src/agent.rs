@@ -1,5 +1,6 @@
 //! The agent of a node: keeps it running as configured in files on its disk.
 
+mod metrics;
 mod parts;
 
 use std::convert::Infallible;
@@ -9,24 +10,28 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use kayak_core::chain::chain;
-use kayak_core::names::KUBE_APISERVER;
+use kayak_core::base::chain::chain;
+use kayak_core::base::names::KUBE_APISERVER;
+use kayak_core::base::paths::{BINARY, REPORTED_CONTROLLERS};
 use kayak_core::node::NodeConfig;
-use kayak_core::paths::{BINARY, REPORTED_CONTROLLERS};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::config::{ConfigError, read};
-use crate::content::{self, Digests};
-use crate::controllers::Controllers;
-use crate::load_balancer::{Clients, Handover, Limits};
+use crate::control_plane::{certificates, checkpoint};
+use crate::membership::controllers::Controllers;
+use crate::membership::{demoted, remote_members};
+use crate::network::address;
+use crate::network::load_balancer::{Clients, Handover, Limits};
+use crate::node::config::{ConfigError, read};
+use crate::node::supervise::Supervisor;
+use crate::node::{prepare, programs, volumes};
 use crate::runner::Runner;
 use crate::runner::retry::Retry;
+use crate::status;
 use crate::status::{StatusError, StatusStore};
-use crate::supervise::Supervisor;
-use crate::{address, certificates, checkpoint, demoted, prepare, programs, remote_members, status, volumes};
+use crate::system::content::{self, Digests};
 
 const OPEN_FILES: u64 = 65_536;
 const SUBJECT: &str = "configuration";

@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use fs_err as fs;
 use ipnet::IpNet;
-use kayak_core::names::KUBE_APISERVER;
+use kayak_core::base::names::KUBE_APISERVER;
+use kayak_core::base::paths::STATUS_SOCKET;
+use kayak_core::node::services::Summary;
 use kayak_core::node::{
     CheckpointStatus, EtcdCondition, InstanceStatus, MemberStatus, Status, UnitStatus, UserPodStatus,
 };
-use kayak_core::paths::STATUS_SOCKET;
-use kayak_core::services::Summary;
 use rustix::net::sockopt::socket_peercred;
 use rustix::process::Pid;
 use tokio::io::{AsyncBufReadExt, AsyncWrite, AsyncWriteExt, BufReader, Lines};
@@ -24,7 +24,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::{files, wait};
+use crate::system::{files, wait};
 
 /// A client that forwards the status to a closed pipe notices it at the next line only.
 const REPEAT_AFTER: Duration = Duration::from_secs(10);

@@ -37,7 +37,7 @@ pub(crate) fn acceptor(authority: &Authority, name: &str) -> TlsAcceptor {
 /// Returns the configuration of a worker without units, frontends and pod network.
 pub(crate) fn node_config() -> NodeConfig {
     NodeConfig {
-        services: kayak_core::services::Mode::Nodes,
+        services: kayak_core::node::services::Mode::Nodes,
         publishes_with_others: false,
         metrics: false,
         packages: None,

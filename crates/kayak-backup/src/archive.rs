@@ -10,8 +10,8 @@ use camino::{Utf8Component, Utf8Path, Utf8PathBuf};
 use fs_err as fs;
 use fs_err::os::unix::fs::OpenOptionsExt as _;
 use kayak_core::backup::Manifest;
-use kayak_core::budget::{Budget, TAR_HEADERS};
-use kayak_core::format::{self, FormatError};
+use kayak_core::base::budget::{Budget, TAR_HEADERS};
+use kayak_core::base::format::{self, FormatError};
 use kayak_core::pki::Secret;
 
 use crate::{BackupError, Encrypted, Recipients, limits};

@@ -21,7 +21,7 @@ pub use name::{Kind, Name};
 pub use s3::{CredentialsError, select_profile};
 pub use store::{Draft, Store, Trial};
 
-use kayak_core::format::FormatError;
+use kayak_core::base::format::FormatError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {

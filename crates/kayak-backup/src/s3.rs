@@ -9,7 +9,7 @@ use std::error::Error;
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::time::Duration;
 
-use kayak_core::chain::chain;
+use kayak_core::base::chain::chain;
 use kayak_core::config::S3_SCHEME;
 use kayak_core::pki::Secret;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};

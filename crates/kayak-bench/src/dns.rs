@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use camino::Utf8PathBuf;
-use kayak_core::dns;
+use kayak_core::base::dns;
 use serde_json::json;
 
 use crate::environment::{DNS, NODE_DIR};

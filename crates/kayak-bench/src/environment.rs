@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use camino::{Utf8Path, Utf8PathBuf};
 use fs_err::{self as fs, File};
 use ipnet::Ipv4Net;
-use kayak_engine::dirs::Dirs;
+use kayak_engine::host::dirs::Dirs;
 use rustix::fs::FlockOperation;
 
 use crate::error::BenchError;

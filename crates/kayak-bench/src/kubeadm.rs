@@ -80,7 +80,7 @@ impl Kubeadm {
         let spec = ClusterSpec {
             publish: Vec::new(),
             tunnel: None,
-            exposure: kayak_core::firewall::Exposure::default(),
+            exposure: kayak_core::health::firewall::Exposure::default(),
             dns_relay: None,
             name: self.name.into(),
             image: self.image("node")?.to_owned(),
@@ -99,7 +99,7 @@ impl Kubeadm {
         let spec = NodeSpec {
             storage: None,
             publishes: false,
-            agent_format: kayak_core::format::AGENT,
+            agent_format: kayak_core::base::format::AGENT,
             agent_digest: None,
             id: node.id.clone(),
             image: self.image("node")?.to_owned(),

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::version::minor;
 use crate::cluster::Cluster;
 use crate::config::{BackupSettings, Config, RefusedChange};
 use crate::pki::{KeyStore, MissingKey, Secret};
-use crate::version::minor;
 
 /// The key in etcd that holds the [`LastBackup`] as JSON.
 pub const LAST_BACKUP_KEY: &str = "/kayak/last-backup";

@@ -6,9 +6,9 @@ use camino::Utf8PathBuf;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
+use crate::base::dns;
+use crate::base::ports::{API_PORT, AT_ADDRESS, LOCAL_API_PORT, NODE_PORTS};
 use crate::config::{Config, NetworkMode, NodeSettings, Taint, host};
-use crate::dns;
-use crate::ports::{API_PORT, AT_ADDRESS, LOCAL_API_PORT, NODE_PORTS};
 
 mod images;
 mod machine;

@@ -9,7 +9,7 @@ use camino::Utf8PathBuf;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::ports::API_PORT;
+use crate::base::ports::API_PORT;
 
 mod add_ons;
 mod annotated;
@@ -24,6 +24,8 @@ mod document;
 mod explain;
 mod finding;
 mod form;
+pub mod host_paths;
+pub mod image_name;
 mod k3s;
 mod label;
 mod load_balancer;
@@ -34,6 +36,7 @@ mod numbering;
 mod owned;
 mod path;
 mod problem;
+pub(crate) mod profile;
 mod quantity;
 mod ranges;
 mod reference;

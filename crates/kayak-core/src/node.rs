@@ -1,5 +1,14 @@
 //! The configuration that a node's agent reads, and the status that it reports.
 
+pub mod checkpoint;
+pub mod disk;
+pub mod instance;
+pub mod pods;
+pub mod released;
+pub mod services;
+pub mod shutdown;
+pub mod sockets;
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -8,10 +17,9 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use crate::backup::LastBackup;
-use crate::checkpoint::reserve::Reserve;
 use crate::config::{ControllerLabel, NetworkProvider};
+use crate::node::checkpoint::reserve::Reserve;
 use crate::object::digest;
-use crate::services;
 
 /// How long an agent holds a connection while no API server is ready. Clients that are refused pause for longer than
 /// an API server takes to become ready. Clients that are held give up after 10 s or more.
@@ -200,7 +208,7 @@ pub struct PodNetworkConfig {
     pub kubeconfig: String,
 }
 
-/// The agent's report on [`STATUS_SOCKET`](crate::paths::STATUS_SOCKET).
+/// The agent's report on [`STATUS_SOCKET`](crate::base::paths::STATUS_SOCKET).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
     pub units: BTreeMap<String, UnitStatus>,

@@ -1,5 +1,8 @@
 //! Kubernetes objects as kayak renders them.
 
+pub mod applied;
+pub mod fields;
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -11,7 +14,7 @@ pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 /// The annotation with the digest of the object as kayak last applied it. If the desired object has the same digest,
 /// others made all differences in the cluster.
 pub const APPLIED: &str = "kayak/applied";
-/// The annotation with the digests of all fields, see [`Applied`](crate::applied::Applied). Rendered manifests do not
+/// The annotation with the digests of all fields, see [`Applied`](crate::object::applied::Applied). Rendered manifests do not
 /// have it, to keep them readable.
 pub const FIELDS: &str = "kayak/applied-fields";
 
@@ -88,9 +91,9 @@ impl Object {
         &self.0
     }
 
-    /// Removes a field by its path (see [`crate::fields`]). Returns whether it existed.
+    /// Removes a field by its path (see [`crate::object::fields`]). Returns whether it existed.
     pub fn remove(&mut self, field: &str) -> bool {
-        crate::fields::remove(&mut self.0, field)
+        crate::object::fields::remove(&mut self.0, field)
     }
 
     /// Adds the label [`MANAGED_BY`], except to Nodes and Namespaces, which others create too.

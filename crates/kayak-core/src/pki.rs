@@ -10,8 +10,10 @@ pub use uses::{Use, use_of};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
+use crate::base::names::{
+    ADMINS_GROUP, AGENT_USER_PREFIX, AGENTS_GROUP, CONTROLLER_AGENTS_GROUP, METRICS_SERVER,
+};
 use crate::cluster::{Cluster, Node, Role};
-use crate::names::{ADMINS_GROUP, AGENT_USER_PREFIX, AGENTS_GROUP, CONTROLLER_AGENTS_GROUP, METRICS_SERVER};
 
 pub const LEAF_DAYS: u32 = 365;
 pub const CA_DAYS: u32 = 3650;

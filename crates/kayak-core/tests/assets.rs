@@ -10,12 +10,12 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use common::{assets, cluster, keys};
-use kayak_core::assets::{Assets, CLUSTER_FILE, Content, RENDERED, is_secret};
+use kayak_core::base::paths::SECRETS_DIR;
 use kayak_core::cluster::{Cluster, MachineFacts, Node, Role};
-use kayak_core::paths::SECRETS_DIR;
+use kayak_core::operations::upgrade::rehearsal::api_server;
 use kayak_core::pki::{Authority, certificates, use_of};
-use kayak_core::upgrade::rehearsal::api_server;
-use kayak_core::{component, form};
+use kayak_core::render::assets::{Assets, CLUSTER_FILE, Content, RENDERED, is_secret};
+use kayak_core::render::{component, workload};
 use serde_json::Value;
 
 fn text(content: &Content) -> String {
@@ -85,7 +85,7 @@ fn flannel_gets_the_nodes_addresses_of_both_families() {
     let both = "pods: [10.244.0.0/16, 'fd00:244::/56'], services: [10.96.0.0/16, 'fd00:96::/112']";
     let cluster = cluster(&format!("network: {{ mode: host, interface: tun0, {both} }}"));
     let flannel = (component::flannel::NETWORK.component)(&cluster, &keys(&cluster)).unwrap();
-    let object = form::workload(&flannel, &cluster.config.controller_label).unwrap();
+    let object = workload::workload(&flannel, &cluster.config.controller_label).unwrap();
     let container = &object.value()["spec"]["template"]["spec"]["containers"][0];
     assert_eq!(container["command"], serde_json::json!(["sh"]));
     assert_eq!(container["env"][1]["valueFrom"]["fieldRef"]["fieldPath"], "status.hostIPs");
@@ -332,7 +332,7 @@ fn controllers_serve_the_api_at_the_virtual_ip() {
     let assets = assets(&format!("controllers: 3\nworkers: 1\napi: {{ vip: {vip} }}\n"));
     assert!(assets.cluster.api_url().contains(vip));
     for node in &assets.cluster.nodes {
-        let path = format!("nodes/{}{}", node.name, kayak_core::paths::NODE_CONFIG);
+        let path = format!("nodes/{}{}", node.name, kayak_core::base::paths::NODE_CONFIG);
         let config: Value = serde_json::from_str(&text(&assets.files[&path])).unwrap();
         let served = config["frontends"][0]["own"].to_string().contains(&format!("{vip}:6443"));
         assert_eq!(served, node.role == Role::Controller, "{config}");

@@ -7,11 +7,11 @@ mod common;
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::{assets, cluster, keys};
-use kayak_core::assets::Content;
-use kayak_core::cis::facts::{SETTINGS, flags, paths, settings};
-use kayak_core::cis::{ACCEPTED, ClusterFacts, FileFact, NodeFacts, Process, Row, Verdict, evaluate};
-use kayak_core::component::{self, Component};
+use kayak_core::health::cis::facts::{SETTINGS, flags, paths, settings};
+use kayak_core::health::cis::{ACCEPTED, ClusterFacts, FileFact, NodeFacts, Process, Row, Verdict, evaluate};
 use kayak_core::object::Object;
+use kayak_core::render::assets::Content;
+use kayak_core::render::component::{self, Component};
 use serde_json::{Value, json};
 
 /// A process as it would be if the component ran.
@@ -138,7 +138,7 @@ fn namespace_that_allows_more_than_the_setting_is_not_excused() {
 fn failures_with_another_cause_are_not_excused() {
     let mut facts = with_namespace(facts(""));
     for (user, is_unexplained) in [(0, false), (1000, true)] {
-        facts.nodes[0].files = vec![FileFact::new(kayak_core::paths::ETCD_DATA_DIR, 0o700, user, 0)];
+        facts.nodes[0].files = vec![FileFact::new(kayak_core::base::paths::ETCD_DATA_DIR, 0o700, user, 0)];
         let row = row(&facts, "1.1.12");
         assert_eq!((row.result, row.is_unexplained()), (Verdict::Fail, is_unexplained));
     }

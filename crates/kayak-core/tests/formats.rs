@@ -1,10 +1,10 @@
 //! What earlier versions of kayak wrote is still read. `formats/N` holds files as a kayak of format N wrote them.
 
-use kayak_core::checkpoint::generation::Record;
+use kayak_core::base::format;
 use kayak_core::cluster::Cluster;
-use kayak_core::format;
-use kayak_core::join::Invitation;
+use kayak_core::node::checkpoint::generation::Record;
 use kayak_core::node::{NodeConfig, Status};
+use kayak_core::render::invitation::Invitation;
 
 macro_rules! recorded {
     ($path:literal) => {

@@ -2,8 +2,11 @@
 
 mod conflict;
 mod context;
+pub mod pause;
 mod preview;
+pub(crate) mod programs;
 mod redirect;
+pub(crate) mod rollout;
 mod service_address;
 mod settle;
 mod taints;
@@ -16,9 +19,9 @@ pub(crate) use redirect::redirect;
 use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use kayak_core::applied::removed_fields;
-use kayak_core::chain::chain;
-use kayak_core::instance::failed_checks;
+use kayak_core::base::chain::chain;
+use kayak_core::node::instance::failed_checks;
+use kayak_core::object::applied::removed_fields;
 use kayak_core::object::{Object, ObjectId};
 use kayak_core::pki::API_SERVER_NAME;
 use kayak_core::plan::Edit;

@@ -1,5 +1,15 @@
 //! A cluster with its assets, driver and API client.
 
+pub(crate) mod agents;
+pub mod disks;
+pub(crate) mod failure;
+pub mod members;
+pub(crate) mod query;
+pub mod recover;
+pub mod stored;
+pub mod tokens;
+pub mod volumes;
+
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
@@ -8,22 +18,21 @@ use std::time::Duration;
 use camino::Utf8PathBuf;
 use futures::Stream;
 use ipnet::IpNet;
-use kayak_core::assets::{Assets, AssetsError};
-use kayak_core::chain::chain;
+use kayak_core::base::chain::chain;
+use kayak_core::base::names::ETCD;
+use kayak_core::base::paths::{BACKUP_DIR, BINARY, LOG_DIR};
 use kayak_core::cluster::{Cluster, NODE_CA_BUNDLE, Node, Role};
 use kayak_core::config::{NetworkMode, NodeSettings};
-use kayak_core::names::ETCD;
 use kayak_core::node::FRONTEND_HOLDS;
+use kayak_core::node::pods::{PodRow, State};
 use kayak_core::object::Object;
-use kayak_core::paths::{BACKUP_DIR, BINARY, LOG_DIR};
 use kayak_core::plan::Check;
-use kayak_core::pods::{PodRow, State};
+use kayak_core::render::assets::{Assets, AssetsError};
 
-use crate::agents::{Agents, Reported};
+use crate::api::programs::OWN_DIGEST;
 use crate::api::{self, ApiError};
+use crate::cluster::agents::{Agents, Reported};
 use crate::driver::{ClusterSpec, Driver, Mount, NodeId, NodeNetwork, NodeSpec, cluster_spec};
-use crate::programs::OWN_DIGEST;
-use crate::{failure, members};
 
 /// The timeout of `/readyz`: the agent's load balancer holds the request while no API server is ready.
 const READYZ_TIMEOUT: Duration = FRONTEND_HOLDS.saturating_add(Duration::from_secs(2));
@@ -120,7 +129,7 @@ impl ClusterHandle {
             NetworkMode::Bridge => bridged(cluster, node),
         };
         NodeSpec {
-            agent_format: kayak_core::format::AGENT,
+            agent_format: kayak_core::base::format::AGENT,
             agent_digest: OWN_DIGEST.clone(),
             id: self.node_id(&node.name),
             image: cluster.images.node.clone(),

@@ -1,8 +1,8 @@
 //! Events that [`reconcile`](crate::reconcile::reconcile) and its parts report.
 
+use kayak_core::node::{released, shutdown};
 use kayak_core::object::ObjectId;
 use kayak_core::plan::{Check, Edit, PhaseId, Skipped};
-use kayak_core::{released, shutdown};
 use serde::Serialize;
 
 /// `LeftAlone` and `Stale` are edits and objects that stay until the user names them, `RemovalSkipped` says that without an

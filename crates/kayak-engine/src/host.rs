@@ -1,12 +1,14 @@
 //! This machine, below any driver.
 
+pub mod dirs;
+
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 use camino::Utf8Path;
 use fs_err as fs;
-use kayak_core::disk::Disk;
+use kayak_core::node::disk::Disk;
 
 pub fn is_root() -> bool {
     rustix::process::geteuid().is_root()

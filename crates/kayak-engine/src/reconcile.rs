@@ -1,31 +1,40 @@
 //! The control loop: observe, plan, lint, execute. Every command that changes a cluster runs it, and so does the simulator.
 
+pub(crate) mod check;
+pub mod drain;
+pub mod execute;
+pub mod observe;
+pub mod remote;
+pub mod roles;
+pub mod settings;
+pub mod shutdown;
+
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
 use camino::{Utf8Path, Utf8PathBuf};
-use kayak_core::assets::AssetsError;
 use kayak_core::cluster::Cluster;
-use kayak_core::disk::{self, NoSpace};
-use kayak_core::fields::{Change, changes};
+use kayak_core::node::disk::{self, NoSpace};
+use kayak_core::node::shutdown::StopMode;
+use kayak_core::object::fields::{Change, changes};
 use kayak_core::object::{Object, ObjectId};
 use kayak_core::pki::is_root;
 use kayak_core::plan::{
     ContainerState, Desired, Fact, Misnamed, Named, NodeSeen, Observed, PhaseId, Plan, Step, Update,
     Violation, is_pruned, lint, plan,
 };
-use kayak_core::shutdown::StopMode;
+use kayak_core::render::assets::AssetsError;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::ClusterHandle;
+use crate::api;
+use crate::cluster::{ClusterHandle, disks};
 use crate::driver::{Cause, DriverError};
 use crate::event::{Event, Listener};
-use crate::execute::{ExecuteError, Executor, require_manager};
-use crate::observe::{ObserveError, observe};
-use crate::roles::{self, RoleError};
-use crate::settings::{self, SettingError};
-use crate::{api, disks};
+use crate::reconcile::execute::{ExecuteError, Executor, require_manager};
+use crate::reconcile::observe::{ObserveError, observe};
+use crate::reconcile::roles::RoleError;
+use crate::reconcile::settings::SettingError;
 
 /// How many differences an error lists.
 const SHOWN: usize = 8;

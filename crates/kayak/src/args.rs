@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use camino::Utf8PathBuf;
 use kayak_core::config::Counts;
+use kayak_core::node::shutdown::StopMode;
 use kayak_core::plan::{Named, PhaseId};
-use kayak_core::shutdown::StopMode;
 
 // clap would show doc comments of these structs as help of the commands.
 
@@ -113,7 +113,7 @@ fn phase(name: &str) -> Result<PhaseId, String> {
 }
 
 pub fn lifetime(text: &str) -> Result<time::Duration, String> {
-    Ok(time::Duration::seconds(kayak_core::duration::seconds(text)?))
+    Ok(time::Duration::seconds(kayak_core::base::duration::seconds(text)?))
 }
 
 #[cfg(test)]

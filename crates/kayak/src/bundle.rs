@@ -8,11 +8,11 @@ use kayak_bundle::registry::{
     Access, Login, Reference, RegistryError, Transfer, TransferEvent, TransferListener, docker_config,
 };
 use kayak_bundle::{BuildError, Bundle, Catalog, Options, build};
-use kayak_core::chain::chain;
+use kayak_core::base::chain::chain;
 use kayak_engine::driver::Cause;
 
-use crate::invoking_user::InvokingUser;
-use crate::report::{Progress, TransferBar};
+use crate::host::invoking_user::InvokingUser;
+use crate::output::{Progress, TransferBar};
 
 /// The bundle of this release, by digest. `scripts/release` sets it.
 pub const RELEASED: Option<&str> = option_env!("KAYAK_RELEASED_BUNDLE");
@@ -168,7 +168,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::report::Output;
+    use crate::output::Output;
 
     #[test]
     fn release_has_all_add_ons_but_only_the_default_kubernetes() {

@@ -1,30 +1,40 @@
 //! The context of a command: directories, the chosen cluster, bundle and driver.
 
+pub mod configuration;
+pub mod disks;
+pub mod etcd;
+pub mod joined;
+pub mod kubectl;
+pub mod lock;
+pub mod machines;
+pub mod passphrase;
+pub mod preflight;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::Mutex;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_bundle::{Bundle, Catalog, Options};
-use kayak_core::assets::{Assets, KUBECONFIG};
 use kayak_core::cluster::Images;
 use kayak_core::config::Config;
 use kayak_core::plan::{ContainerState, Observed};
+use kayak_core::render::assets::{Assets, KUBECONFIG};
 use kayak_engine::cluster::ClusterHandle;
-use kayak_engine::dirs::{Dirs, RUN};
 use kayak_engine::driver::local::{Local, Paths};
 use kayak_engine::driver::{Cause, reachable_nodes};
-use kayak_engine::join::follow_node;
-use kayak_engine::observe::observe;
-use kayak_engine::{asset_dir, keystore};
+use kayak_engine::host::dirs::{Dirs, RUN};
+use kayak_engine::operations::join::follow_node;
+use kayak_engine::reconcile::observe::observe;
+use kayak_engine::store::{asset_dir, keystore};
 use time::OffsetDateTime;
 
 use crate::bundle::{RELEASED, obtain};
+use crate::context::joined::JoinedController;
+use crate::context::lock::Lock;
+use crate::context::machines::Chosen;
 use crate::error::CommandError;
-use crate::joined::JoinedController;
-use crate::lock::Lock;
-use crate::machines::Chosen;
-use crate::report::{Output, Progress};
+use crate::output::{Output, Progress};
 
 pub struct Context {
     pub output: Output,

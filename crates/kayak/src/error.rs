@@ -6,31 +6,31 @@ mod machines;
 use std::error::Error;
 use std::process::ExitCode;
 
-use kayak_agent::etcd::{AdoptError, MembersError};
+use kayak_agent::control_plane::etcd::{AdoptError, MembersError};
 use kayak_backup::{BackupError, CredentialsError};
 use kayak_bundle::{BuildError, CatalogError};
 use kayak_core::backup::NotRestorable;
-use kayak_core::chain::{chain, messages};
+use kayak_core::base::chain::{chain, messages};
 use kayak_core::cluster::ResolveError;
 use kayak_core::config::ConfigError;
-use kayak_core::disk::NoSpace;
-use kayak_core::fix::Fix;
+use kayak_core::health::fix::Fix;
+use kayak_core::node::disk::NoSpace;
 use kayak_core::plan::{Misnamed, NotLost, Violation};
-use kayak_engine::asset_dir::AssetDirError;
-use kayak_engine::drain::DrainError;
 use kayak_engine::driver::Cause;
-use kayak_engine::execute::ExecuteError;
-use kayak_engine::images::ImageError;
-use kayak_engine::join::{AuthorityError, JoinError};
-use kayak_engine::keystore::KeyError;
+use kayak_engine::operations::images::ImageError;
+use kayak_engine::operations::join::{AuthorityError, JoinError};
 use kayak_engine::reconcile::ReconcileError;
-use kayak_engine::roles::RoleError;
-use kayak_engine::settings::SettingError;
+use kayak_engine::reconcile::drain::DrainError;
+use kayak_engine::reconcile::execute::ExecuteError;
+use kayak_engine::reconcile::roles::RoleError;
+use kayak_engine::reconcile::settings::SettingError;
+use kayak_engine::store::asset_dir::AssetDirError;
+use kayak_engine::store::keystore::KeyError;
 
-use crate::atomic_write::FileError;
 use crate::bundle::{ForeignBundle, TransferError, build_hints};
-use crate::invoking_user::InvokingUserError;
-use crate::report;
+use crate::host::atomic_write::FileError;
+use crate::host::invoking_user::InvokingUserError;
+use crate::output;
 
 /// The value is the exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -104,12 +104,12 @@ impl CommandError {
         let mut messages = messages(self.source.as_ref()).into_iter();
         let message = messages.next().unwrap_or_default();
         match self.source.downcast_ref::<ConfigError>() {
-            Some(error) => report::findings(error),
-            None => report::error(&message),
+            Some(error) => output::findings(error),
+            None => output::error(&message),
         }
-        messages.for_each(|cause| report::cause(&cause));
+        messages.for_each(|cause| output::cause(&cause));
         for hint in &self.hints {
-            report::hint(hint);
+            output::hint(hint);
         }
         ExitCode::from(self.kind as u8)
     }

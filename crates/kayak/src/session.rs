@@ -1,27 +1,31 @@
 //! Changing a cluster: what all commands that do it have in common.
 
+pub mod backup;
+pub mod plan;
+pub mod volumes;
+
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Instant;
 
 use camino::Utf8Path;
-use kayak_core::assets::CLUSTER_FILE;
 use kayak_core::cluster::Cluster;
+use kayak_core::node::shutdown::StopMode;
 use kayak_core::plan::Named;
-use kayak_core::shutdown::StopMode;
+use kayak_core::render::assets::CLUSTER_FILE;
 use kayak_engine::cluster::ClusterHandle;
 use kayak_engine::event::Event;
+use kayak_engine::health::{status, webhooks};
 use kayak_engine::reconcile::{Decision, Options, ReconcileError, reconcile};
-use kayak_engine::{asset_dir, status, webhooks};
+use kayak_engine::store::asset_dir;
 
 use crate::args::RunArgs;
-use crate::configuration::{Configuration, Rendering};
-use crate::context::{Context, block_on, images};
+use crate::context::configuration::{Configuration, Rendering};
+use crate::context::joined::JoinedController;
+use crate::context::lock::Lock;
+use crate::context::{Context, block_on, images, preflight};
 use crate::error::CommandError;
-use crate::joined::JoinedController;
-use crate::lock::Lock;
-use crate::report::{self, Output, Progress};
-use crate::{preflight, status_text};
+use crate::output::{self, Output, Progress};
 
 /// A cluster that no other kayak changes meanwhile.
 pub struct Session<'a> {
@@ -38,11 +42,11 @@ impl<'a> Session<'a> {
     pub fn begin(cx: &'a Context, cluster: &Cluster, args: &'a RunArgs) -> Result<Self, CommandError> {
         cx.choose(cluster.name(), Some(&cluster.config))?;
         cx.require_access()?;
-        crate::disks::release_reserves(cx, cluster);
+        crate::context::disks::release_reserves(cx, cluster);
         let check = || preflight::check(cx, cluster, &args.ignore_preflight);
         match cx.machines() {
             None => check()?,
-            Some(machines) => crate::machines::prepare(cx, &machines, cluster, || {
+            Some(machines) => crate::context::machines::prepare(cx, &machines, cluster, || {
                 block_on(async { Ok(machines.require_same_cluster().await?) })?;
                 check()
             })?,
@@ -92,7 +96,7 @@ impl<'a> Session<'a> {
         }
         // The cluster is up in spite of them, and must start at boot before its router does.
         for problem in block_on(async { Ok(status::network_problems(&self.cx.open(&name).await?).await?) })? {
-            report::note(&format!("warning: {}", problem.what));
+            output::note(&format!("warning: {}", problem.what));
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -168,7 +172,7 @@ pub fn apply(
 ) -> Result<ExitCode, CommandError> {
     require_own(cx, &configuration.config.name)?;
     let cluster = block_on(configuration.resolve(cx))?;
-    crate::backup::bucket::check(cx, configuration, &args.ignore_preflight)?;
+    crate::session::backup::bucket::check(cx, configuration, &args.ignore_preflight)?;
     Session::begin(cx, &cluster, args)?.apply(configuration, named, recorded)
 }
 
@@ -186,7 +190,7 @@ pub fn bring_up_kept(
 
 /// Asks before a destructive change, unless `yes` was given.
 pub fn confirm(yes: bool, question: &str) -> Result<(), CommandError> {
-    if yes || report::confirm(question) {
+    if yes || output::confirm(question) {
         return Ok(());
     }
     Err(CommandError::usage("nothing was changed").hint("in scripts, use `--yes`"))
@@ -219,8 +223,8 @@ pub fn running_cluster(cx: &Context) -> Result<String, CommandError> {
 
 fn joined_summary(name: &str, start: Instant) {
     let seconds = start.elapsed().as_secs_f64();
-    report::note(&format!("this machine's node of cluster `{name}` is up and ready ({seconds:.1} s)"));
-    report::hint(
+    output::note(&format!("this machine's node of cluster `{name}` is up and ready ({seconds:.1} s)"));
+    output::hint(
         "`kayak stop`, `resume`, `enable` and `down` are about this node; the configuration is on the first machine",
     );
 }
@@ -229,10 +233,10 @@ fn summary(cx: &Context, name: &str, start: Instant) -> Result<(), CommandError>
     // The cluster gets its own kubectl while the cache still has the bundle.
     cx.kubectl(name)?;
     let status = block_on(async { Ok(status::report(&cx.open(name).await?).await?) })?;
-    report::note("");
-    report::all(&status_text::after_up(&status));
+    output::note("");
+    output::all(&output::status::after_up(&status));
     let kayak = std::env::args().next().unwrap_or_else(|| "kayak".into());
-    report::note(&format!("\ncluster `{name}` is up ({:.1} s). Try:", start.elapsed().as_secs_f64()));
+    output::note(&format!("\ncluster `{name}` is up ({:.1} s). Try:", start.elapsed().as_secs_f64()));
     for (command, purpose) in [
         ("kubectl get pods -A", "what runs"),
         ("kubeconfig", "use your own kubectl and Helm"),
@@ -240,7 +244,7 @@ fn summary(cx: &Context, name: &str, start: Instant) -> Result<(), CommandError>
         ("dashboard", "see the cluster in a browser"),
         ("status", "check its health"),
     ] {
-        report::note(&format!("  {kayak} {command:<21} # {purpose}"));
+        output::note(&format!("  {kayak} {command:<21} # {purpose}"));
     }
     Ok(())
 }

@@ -3,25 +3,25 @@
 
 use std::net::IpAddr;
 
-use kayak_core::chain::chain;
-use kayak_core::names::KUBE_APISERVER;
+use kayak_core::base::chain::chain;
+use kayak_core::base::names::KUBE_APISERVER;
+use kayak_core::base::ports::ETCD_CLIENT_PORT;
 use kayak_core::node::{Frontend, NodeConfig};
-use kayak_core::ports::ETCD_CLIENT_PORT;
 
 use super::Agent;
-use crate::api_address::{self, ApiAddress};
-use crate::content::Digests;
-use crate::databases::Databases;
-use crate::devices::Devices;
-use crate::etcd::LocalMember;
-use crate::role::Role;
+use crate::agent::metrics;
+use crate::control_plane::etcd::LocalMember;
+use crate::control_plane::{approver, backups, certificates, checkpoint, leases};
+use crate::membership::role::Role;
+use crate::membership::{controllers, remote_members, replicas, role, settings};
+use crate::network::api_address::{self, ApiAddress};
+use crate::network::vip::Vip;
+use crate::network::{address, load_balancer, nat_exemption, pod_network, services, vip};
+use crate::node::databases::Databases;
+use crate::node::devices::Devices;
+use crate::node::{crash_loop, disk, images, packages, programs, registration};
 use crate::status::StatusStore;
-use crate::vip::Vip;
-use crate::{
-    address, approver, backups, certificates, checkpoint, controllers, crash_loop, disk, images, leases,
-    load_balancer, metrics, nat_exemption, packages, pod_network, programs, registration, remote_members,
-    replicas, role, services, settings, vip,
-};
+use crate::system::content::Digests;
 
 pub(super) const VIRTUAL_ADDRESS: &str = "virtual address";
 

@@ -5,8 +5,8 @@ use std::convert::Infallible;
 use std::error::Error;
 use std::time::Duration;
 
-use kayak_core::chain::chain;
-use kayak_core::names::KUBE_APISERVER;
+use kayak_core::base::chain::chain;
+use kayak_core::base::names::KUBE_APISERVER;
 use kayak_core::node::Status;
 use tokio::time::{Instant, timeout};
 

@@ -7,7 +7,7 @@ use std::io::{self, Cursor, Write};
 
 use fs_err as fs;
 use kayak_core::backup::LastBackup;
-use kayak_core::chain::chain;
+use kayak_core::base::chain::chain;
 use rustix::fs::{Advice, fadvise};
 
 use super::{Checksum, Store, names};

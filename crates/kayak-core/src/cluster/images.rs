@@ -2,8 +2,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::names::ADD_ONS;
 use crate::config::Config;
-use crate::names::ADD_ONS;
 
 /// The cluster's image references.
 ///

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use super::{Cluster, Node, ResolveError, Role};
-use crate::applied::Applied;
-use crate::names::WORKER_LABEL;
+use crate::base::names::WORKER_LABEL;
+use crate::object::applied::Applied;
 
 impl Cluster {
     /// Whether `controllers` counts a node, also if it is demoted.
@@ -60,8 +60,8 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::access::facts;
     use crate::cluster::tests::resolve;
+    use crate::render::access::facts;
 
     fn cluster(demoted: &[&str]) -> Cluster {
         let names = demoted.iter().map(|name| (*name).to_owned()).collect();

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::path::Path;
 use super::problem::Problem;
 use super::{Config, is_dns_label};
-use crate::names::{LOCAL_PATH, METRICS_SERVER, SKIPPER};
+use crate::base::names::{LOCAL_PATH, METRICS_SERVER, SKIPPER};
 
 /// Volumes for PersistentVolumeClaims.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -4,11 +4,10 @@ use camino::Utf8PathBuf;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::S3_SCHEME;
-use super::is_default;
 use super::path::Path;
 use super::problem::Problem;
-use crate::duration;
+use super::{S3_SCHEME, is_default};
+use crate::base::duration;
 
 /// Backups that the control-plane nodes make by themselves.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

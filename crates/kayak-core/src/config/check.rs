@@ -13,7 +13,7 @@ use super::{
     Config, Environment, ExtraArgs, Network, NetworkMode, NodeSettings, Resources, cluster_name, ranges,
     registries, vip,
 };
-use crate::names::{CONTROLLER_LABEL, KUBE_APISERVER, KUBE_PROXY, KUBELET, WORKER_LABEL};
+use crate::base::names::{CONTROLLER_LABEL, KUBE_APISERVER, KUBE_PROXY, KUBELET, WORKER_LABEL};
 use crate::object::MANAGED_BY;
 
 pub(super) fn problems(config: &Config) -> Vec<Problem> {

@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use super::is_default;
 use super::quantity::Quantity;
 use super::scalar::Scalar;
-use crate::names::{
+use crate::base::names::{
     COREDNS, ETCD, FLANNEL, KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_PROXY, KUBE_SCHEDULER,
 };
 

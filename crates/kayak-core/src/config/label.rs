@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::names::CONTROLLER_LABEL;
+use crate::base::names::CONTROLLER_LABEL;
 
 /// The label that marks control-plane nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{LoadBalancerSettings, ProxyServer, Ranges, is_default};
-use crate::ports::MACHINES_PORT;
+use crate::base::ports::MACHINES_PORT;
 
 /// Network of nodes, pods and Services. The address ranges must not overlap.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -1,6 +1,6 @@
 //! Flags, fields and variables that the user cannot override.
 
-use crate::names::{
+use crate::base::names::{
     COREDNS, ETCD, FLANNEL, KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_PROXY, KUBE_SCHEDULER, KUBELET,
 };
 

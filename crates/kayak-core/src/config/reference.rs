@@ -6,7 +6,7 @@ use super::annotated::flow;
 use super::change;
 use super::owned::{self, Owned, VARIABLES};
 use super::schema::{Kind, Subschema, schema};
-use crate::names::{
+use crate::base::names::{
     COREDNS, ETCD, FLANNEL, KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_PROXY, KUBE_SCHEDULER, KUBELET,
 };
 

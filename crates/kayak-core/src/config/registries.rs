@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::Config;
 use super::path::Path;
 use super::problem::Problem;
-use crate::image_name::DOCKER_HUB;
+use crate::config::image_name::DOCKER_HUB;
 
 /// An image registry that needs a CA, a password or another address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -1,6 +1,6 @@
 //! Limits for the differences between two machines: their clocks, and their versions of Kubernetes.
 
-use crate::version::minor;
+use crate::base::version::minor;
 
 /// In seconds.
 pub const CLOCK_SKEW: i64 = 60;

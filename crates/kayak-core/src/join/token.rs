@@ -6,7 +6,7 @@ use std::str::FromStr;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
-use crate::names::{JOINING_CONTROLLER_GROUP, JOINING_GROUP};
+use crate::base::names::{JOINING_CONTROLLER_GROUP, JOINING_GROUP};
 use crate::object::{Object, ObjectId, hex, object};
 use crate::pki::Secret;
 

@@ -8,8 +8,8 @@ use std::fmt;
 use super::check::Check;
 use super::observed::{ContainerState, Fact, Observed};
 use super::phase::{Plan, Skipped, Step};
-use crate::component::etcd::Order;
 use crate::object::ObjectId;
+use crate::render::component::etcd::Order;
 
 /// A broken rule. The text continues a sentence about the plan.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::check::Check;
 use crate::config::ControllerLabel;
-use crate::fields::Change;
 use crate::object::ObjectId;
+use crate::object::fields::Change;
 
 /// An observation that may have failed. Unknown is not absent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,8 +11,8 @@ use strum::{Display, EnumString, IntoStaticStr, VariantArray};
 use super::check::Check;
 use super::observed::Observed;
 use crate::cluster::Node;
-use crate::component::etcd::Order;
 use crate::object::ObjectId;
+use crate::render::component::etcd::Order;
 
 /// The phases of `kayak up`, in order.
 #[derive(

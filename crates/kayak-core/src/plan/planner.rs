@@ -10,10 +10,10 @@ use super::restart::{self, restarts_alone, restarts_first};
 use super::rollout::{Rollout, Turn};
 use super::skipped::{self, can_hold};
 use super::{label, recover, remove, role, waits};
-use crate::cluster::{Cluster, Node};
-use crate::names::{
+use crate::base::names::{
     INVITATION_CONFIG_MAP, KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_SCHEDULER, TEMPORARY_PREFIX,
 };
+use crate::cluster::{Cluster, Node};
 use crate::object::ObjectId;
 
 const CONTROL_PLANE: [&str; 3] = [KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_SCHEDULER];

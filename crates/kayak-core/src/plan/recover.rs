@@ -10,7 +10,7 @@ use super::desired::{Desired, EtcdData};
 use super::observed::{ContainerState, Fact, Observed};
 use super::phase::{Phase, PhaseId, Step};
 use crate::cluster::{Node, Role};
-use crate::component::etcd::Order;
+use crate::render::component::etcd::Order;
 
 /// Why a controller's data cannot replace the cluster's state.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

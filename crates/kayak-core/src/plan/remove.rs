@@ -4,7 +4,7 @@ use super::check::Check;
 use super::desired::Desired;
 use super::observed::{Fact, Observed, node_id};
 use super::phase::{Phase, PhaseId, Step};
-use crate::names::{
+use crate::base::names::{
     ADD_ONS, FLANNEL, KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_PROXY, KUBE_SCHEDULER, METRICS_API,
     MONITORING_ACCOUNT, NETWORK_POLICY_WARNING, STORAGE_CLASS, WORKERS_POLICY,
 };

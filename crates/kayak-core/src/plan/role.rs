@@ -4,8 +4,8 @@ use super::check::Check;
 use super::phase::{Phase, PhaseId, Step};
 use super::recover;
 use super::rollout::Rollout;
+use crate::base::names::LEADER_ELECTED;
 use crate::cluster::{Node, Role};
-use crate::names::LEADER_ELECTED;
 
 /// Whether a node gets all files of another role at once, while it is stopped. A new or recovered etcd has no member to remove.
 pub(super) fn changes(Rollout { desired, seen, .. }: Rollout<'_>, node: &Node) -> bool {

@@ -9,13 +9,13 @@ use super::phase::{Phase, PhaseId, Step};
 use super::restart::{restarts, update};
 use super::skipped::can_hold;
 use super::{recover, role};
+use crate::base::names::{ETCD, INVITATION_CONFIG_MAP, KUBE_APISERVER, LEADER_ELECTED};
+use crate::base::paths::{MANIFEST_DIR, NODE_CONFIG, SECRETS_DIR};
+use crate::base::version::minor;
 use crate::cluster::{Node, Role};
-use crate::host::is_of_units;
-use crate::join::control::MEMBER_FILE;
-use crate::names::{ETCD, INVITATION_CONFIG_MAP, KUBE_APISERVER, LEADER_ELECTED};
 use crate::object::ObjectId;
-use crate::paths::{MANIFEST_DIR, NODE_CONFIG, SECRETS_DIR};
-use crate::version::minor;
+use crate::render::node_files::is_of_units;
+use crate::render::promotion::MEMBER_FILE;
 
 /// Workloads that change together, in this order. All others follow. Kubernetes supports no component that is newer than
 /// its API server.

@@ -5,8 +5,8 @@ use super::desired::Desired;
 use super::observed::{ObjectSeen, Observed, node_id};
 use super::phase::Skipped;
 use super::recover;
+use crate::base::names::{ADD_ONS, COREDNS};
 use crate::cluster::{Cluster, Node};
-use crate::names::{ADD_ONS, COREDNS};
 use crate::object::ObjectId;
 
 pub(super) fn of(desired: &Desired<'_>, seen: &Observed, core: &[&Node]) -> Vec<Skipped> {

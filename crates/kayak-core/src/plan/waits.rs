@@ -6,7 +6,7 @@ use super::check::Check;
 use super::phase::{Phase, Step};
 use super::restart::is_only_controller;
 use crate::cluster::Cluster;
-use crate::host::is_of_units;
+use crate::render::node_files::is_of_units;
 
 /// Returns the phases with something to do. A check that held before holds until a step may change it, and again when a
 /// gate has waited for it.

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use kayak_core::component::{self, Component};
 use kayak_core::config::ControllerLabel;
-use kayak_core::form;
 use kayak_core::object::Object;
+use kayak_core::render::component::{self, Component};
+use kayak_core::render::workload;
 use serde_json::Value;
 
 use crate::common::{assets, cluster, keys};
@@ -23,8 +23,8 @@ fn temporary_and_self_hosted_control_plane_differ_only_in_allowed_fields() {
 
 fn differs_as_allowed(temporary: &Component, component: &Component) {
     let temporary_command = temporary.command.clone();
-    let temporary = form::temporary_pod(temporary)["spec"].clone();
-    let workload = form::workload(component, &ControllerLabel::default()).unwrap();
+    let temporary = workload::temporary_pod(temporary)["spec"].clone();
+    let workload = workload::workload(component, &ControllerLabel::default()).unwrap();
     let own = workload.value().pointer("/spec/template/spec").unwrap().clone();
     let mut differing = BTreeSet::new();
     differences("", &temporary, &own, &mut differing);

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use fastrand::Rng;
-use kayak_core::checkpoint::state::{
+use kayak_core::node::checkpoint::state::{
     Action, Memory, Need, Own, Remote, Seen, State, decide, is_placed_at_boot,
 };
 

@@ -1,9 +1,9 @@
 //! Replaces random parts of pods, Secrets and ConfigMaps. Each result is accepted or refused without a panic.
 
 use fastrand::Rng;
-use kayak_core::cause;
-use kayak_core::checkpoint::pod::{Kind, Sources, references};
-use kayak_core::checkpoint::{pod, user_pods};
+use kayak_core::health::cause;
+use kayak_core::node::checkpoint::pod::{Kind, Sources, references};
+use kayak_core::node::checkpoint::{pod, user_pods};
 use serde_json::{Value, json};
 
 const SEEDS: u64 = 30_000;

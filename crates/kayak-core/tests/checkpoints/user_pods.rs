@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use fastrand::Rng;
-use kayak_core::checkpoint::user_pods::state::{Action, Api, Binding, Memory, Own, Seen, State, decide};
+use kayak_core::node::checkpoint::user_pods::state::{
+    Action, Api, Binding, Memory, Own, Seen, State, decide,
+};
 
 /// One of the pods that have had this name.
 #[derive(Debug, Clone, Copy, PartialEq)]

@@ -2,10 +2,10 @@
 
 use std::net::IpAddr;
 
-use kayak_core::assets::Assets;
 use kayak_core::cluster::{Cluster, Images, MachineFacts};
 use kayak_core::config::Config;
 use kayak_core::pki::{Authority, KeyStore, Pair, Secret, certificates};
+use kayak_core::render::assets::Assets;
 
 pub(crate) fn cluster(yaml: &str) -> Cluster {
     let config = Config::parse(yaml).unwrap();

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kayak_core::assets::Content;
+use kayak_core::base::paths::{BINARY, NODE_CONFIG};
 use kayak_core::cluster::Cluster;
-use kayak_core::drill::{FAULTS, Fault, Injection, Places, Refusal, Repair};
-use kayak_core::paths::{BINARY, NODE_CONFIG};
+use kayak_core::operations::drill::{FAULTS, Fault, Injection, Places, Refusal, Repair};
 use kayak_core::plan::{Check, ContainerState, Observed, Violation};
+use kayak_core::render::assets::Content;
 use serde_json::Value;
 
 use crate::common::assets;

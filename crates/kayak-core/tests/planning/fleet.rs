@@ -1,11 +1,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use kayak_core::assets::Assets;
 use kayak_core::object::{Object, ObjectId};
 use kayak_core::plan::{
     ApiSeen, AssetsSeen, Check, ContainerState, Desired, Fact, Named, NodeSeen, ObjectSeen, Observed,
     PhaseId, Plan, Step, lint, plan, temporary_mirrors,
 };
+use kayak_core::render::assets::Assets;
 
 use crate::common::assets;
 
@@ -116,7 +116,7 @@ pub(crate) fn node_seen(container: ContainerState, member: bool) -> NodeSeen {
 
 /// An object with fields that kayak would change, and fields that a user edited.
 pub(crate) fn present(changes: &[&str], edits: &[&str]) -> ObjectSeen {
-    use kayak_core::fields::Change;
+    use kayak_core::object::fields::Change;
     use kayak_core::plan::Edit;
     let change =
         |field: &&str| Change { field: (*field).into(), from: Some("1".into()), to: Some("2".into()) };

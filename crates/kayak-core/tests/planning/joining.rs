@@ -2,17 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use kayak_core::assets::{Assets, Content};
+use kayak_core::base::names::{INPUTS, SHARED_SECRETS_CONFIG_MAP, SHARED_SECRETS_KEY};
 use kayak_core::cluster::Cluster;
 use kayak_core::config::{Taint, TaintEffect};
-use kayak_core::join::{Invitation, JoiningNode, MachineSettings};
-use kayak_core::names::INPUTS;
-use kayak_core::names::{SHARED_SECRETS_CONFIG_MAP, SHARED_SECRETS_KEY};
 use kayak_core::node::NodeConfig;
 use kayak_core::pki::{KeyStore, Pair, Secret};
 use kayak_core::plan::{
     ApiSeen, Check, ContainerState, Desired, Fact, Named, NodeSeen, Observed, Phase, Plan, Step, lint, plan,
 };
+use kayak_core::render::assets::{Assets, Content};
+use kayak_core::render::invitation::{Invitation, JoiningNode, MachineSettings};
 
 use crate::common::{assets, cluster, keys};
 use crate::fleet::{node_seen, observed, steps};

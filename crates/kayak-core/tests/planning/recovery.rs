@@ -1,11 +1,11 @@
 //! Plans of `kayak recover`.
 
-use kayak_core::component::etcd::Order;
 use kayak_core::pki::Secret;
 use kayak_core::plan::{
     Check, ContainerState, DataSeen, EtcdData, Fact, NotLost, ObjectSeen, PhaseId, Recover, Skipped, Step,
     Violation, lint, lost_for_good, survivor,
 };
+use kayak_core::render::component::etcd::Order;
 
 use crate::common::{cluster, keys};
 use crate::fleet::{Fleet, phases, steps};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use kayak_core::assets::Assets;
-use kayak_core::paths::NODE_CONFIG;
+use kayak_core::base::paths::NODE_CONFIG;
 use kayak_core::plan::{ContainerState, EtcdData, Fact, NodeSeen, Plan, Recover, Step};
+use kayak_core::render::assets::Assets;
 
 use crate::common::{cluster, keys};
 use crate::fleet::{Fleet, node_seen, steps};

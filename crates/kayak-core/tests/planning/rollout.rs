@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use kayak_core::access::configuration;
-use kayak_core::assets::{Assets, CLUSTER_FILE, RENDERED};
+use kayak_core::base::paths::CLUSTER_CONFIG;
 use kayak_core::cluster::Role;
 use kayak_core::config::{EFFECTS, Effect};
-use kayak_core::paths::CLUSTER_CONFIG;
 use kayak_core::pki::certificates;
 use kayak_core::plan::{
     Check, ContainerState, NodeSeen, ObjectSeen, Phase, PhaseId, Plan, Step, Update, Violation, lint, node_id,
 };
+use kayak_core::render::access::configuration;
+use kayak_core::render::assets::{Assets, CLUSTER_FILE, RENDERED};
 
 use crate::common::assets;
 use crate::fleet::{Fleet, checks_of, node_seen, phases, present, steps};

@@ -1,8 +1,8 @@
 //! Conflicts of server-side apply: fields that another field manager owns and has set otherwise.
 
-use kayak_core::applied::Applied;
-use kayak_core::fields::{self, Change};
 use kayak_core::object::Object;
+use kayak_core::object::applied::Applied;
+use kayak_core::object::fields::{self, Change};
 use kayak_core::plan::Edit;
 use kube::core::Status;
 use serde_json::Value;

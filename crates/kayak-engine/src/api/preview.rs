@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use kayak_core::base::names::{CORDONED, KUBE_APISERVER};
 use kayak_core::config::ControllerLabel;
-use kayak_core::fields::{self, Change};
-use kayak_core::names::{CORDONED, KUBE_APISERVER};
+use kayak_core::object::fields::{self, Change};
 use kayak_core::object::{APPLIED, FIELDS, MANAGED_BY, Object, ObjectId};
+use kayak_core::operations::upgrade::version;
 use kayak_core::plan::{ApiSeen, Edit, ObjectSeen, is_control_plane, is_optional};
-use kayak_core::upgrade::version;
 use kube::api::{Api, DynamicObject, ListParams};
 use serde_json::Value;
 
@@ -43,7 +43,7 @@ pub async fn preview(client: &kube::Client, objects: &[Object]) -> Result<ApiSee
     let cordoned = cordoned.filter_map(|node| Some(node["metadata"]["name"].as_str()?.to_owned())).collect();
     let joined = versions.as_ref().zip(controllers.as_ref());
     let joined =
-        joined.map(|([_, to], label)| crate::programs::of_joined(&nodes, to, label)).unwrap_or_default();
+        joined.map(|([_, to], label)| crate::api::programs::of_joined(&nodes, to, label)).unwrap_or_default();
     Ok(ApiSeen { objects: desired, stale_objects, controllers, cordoned, joined, versions })
 }
 

@@ -1,8 +1,8 @@
 //! Omits the fields of an object that others have edited or removed since kayak applied it.
 
-use kayak_core::applied::removed_fields;
-use kayak_core::fields::{self, Change};
 use kayak_core::object::Object;
+use kayak_core::object::applied::removed_fields;
+use kayak_core::object::fields::{self, Change};
 use kayak_core::plan::Edit;
 use kube::api::{Api, DynamicObject, Patch};
 use serde_json::Value;

@@ -1,9 +1,9 @@
 //! Taints of nodes. For server-side apply, all taints of a node are one field, and the node controller changes it all
 //! the time. So kayak does not own the field, but merges its taints into it.
 
-use kayak_core::applied::Applied;
-use kayak_core::fields::Change;
 use kayak_core::object::Object;
+use kayak_core::object::applied::Applied;
+use kayak_core::object::fields::Change;
 use kayak_core::plan::Edit;
 use kube::api::{Api, DynamicObject, Patch, PatchParams};
 use serde_json::{Value, json};

@@ -1,10 +1,10 @@
 //! What a driver needs to know of a cluster.
 
 use crate::driver::{ClusterNetwork, ClusterSpec, Tunnel};
+use kayak_core::base::dns::is_relay;
 use kayak_core::cluster::Cluster;
 use kayak_core::config::NetworkMode;
-use kayak_core::dns::is_relay;
-use kayak_core::firewall::Exposure;
+use kayak_core::health::firewall::Exposure;
 
 pub fn cluster_spec(cluster: &Cluster) -> ClusterSpec {
     let network = &cluster.config.network;

@@ -2,9 +2,9 @@
 
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_bundle::Bundle;
-use kayak_engine::dirs::Dirs;
 use kayak_engine::driver::local::{Local, Paths};
 use kayak_engine::driver::{ClusterNetwork, ClusterSpec, Driver as _, NodeId, NodeNetwork, NodeSpec};
+use kayak_engine::host::dirs::Dirs;
 use tokio::sync::{Mutex, MutexGuard};
 
 /// Process 1 of the nodes; it ends at SIGTERM.
@@ -50,7 +50,7 @@ impl Machine {
         ClusterSpec {
             publish: Vec::new(),
             tunnel: None,
-            exposure: kayak_core::firewall::Exposure::default(),
+            exposure: kayak_core::health::firewall::Exposure::default(),
             dns_relay: None,
             name: self.cluster.clone(),
             image: self.image.clone(),
@@ -70,7 +70,7 @@ impl Machine {
         NodeSpec {
             storage: None,
             publishes: false,
-            agent_format: kayak_core::format::AGENT,
+            agent_format: kayak_core::base::format::AGENT,
             agent_digest: None,
             id: self.id(name),
             image: self.image.clone(),

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use camino::Utf8Path;
-use kayak_core::assets::{Assets, Content, is_seed};
-use kayak_core::paths::{ETCD_JOINED_FILE, KUBELET_PKI};
+use kayak_core::base::paths::{ETCD_JOINED_FILE, KUBELET_PKI};
 use kayak_core::pki::KeyStore;
+use kayak_core::render::assets::{Assets, Content, is_seed};
 use kayak_engine::api::FIELD_MANAGER;
-use kayak_engine::asset_dir;
 use kayak_engine::driver::FileContent;
+use kayak_engine::store::asset_dir;
 use serde_json::Value;
 
 use crate::machine::{Machine, UpRequest};

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use kayak_core::assets::{Assets, Content};
 use kayak_core::object::ObjectId;
 use kayak_core::pki::{Pair, certificates};
 use kayak_core::plan::Named;
-use kayak_engine::asset_dir;
+use kayak_core::render::assets::{Assets, Content};
+use kayak_engine::store::asset_dir;
 use serde_json::{Value, json};
 
 use crate::converged::OwnersFields;

@@ -7,11 +7,11 @@ use std::time::Instant;
 
 use async_trait::async_trait;
 use camino::{Utf8Path, Utf8PathBuf};
+use kayak_core::base::paths::{BINARY, BINARY_DIR};
 use kayak_core::cluster::{Cluster, MachineFacts};
-use kayak_core::disk::{Disk, GIB};
-use kayak_core::paths::{BINARY, BINARY_DIR};
+use kayak_core::health::preflight::Finding;
+use kayak_core::node::disk::{Disk, GIB};
 use kayak_core::plan::ContainerState;
-use kayak_core::preflight::Finding;
 use kayak_engine::driver::{
     Cause, ClusterSpec, Comparison, Driver, DriverError, ExecIo, MountReport, NetworkReport, NodeFile,
     NodeId, NodeSpec, PERSISTENT, WrittenPath,

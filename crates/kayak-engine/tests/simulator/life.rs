@@ -4,14 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use camino::{Utf8Path, Utf8PathBuf};
-use kayak_core::component::etcd::Order;
-use kayak_core::names::TEMPORARY_PREFIX;
-use kayak_core::node::NodeConfig;
-use kayak_core::object::{Object, ObjectId, short_digest};
-use kayak_core::paths::{
+use kayak_core::base::names::TEMPORARY_PREFIX;
+use kayak_core::base::paths::{
     ETCD_BOOTSTRAP_FILE, ETCD_JOINED_FILE, ETCD_ORDER_FILE, ETCD_SNAPSHOT_FILE, KUBELET_PKI, MANIFEST_DIR,
     NODE_CONFIG, SECRETS_DIR,
 };
+use kayak_core::node::NodeConfig;
+use kayak_core::object::{Object, ObjectId, short_digest};
+use kayak_core::render::component::etcd::Order;
 use kayak_engine::driver::FileContent;
 use serde_json::{Value, json};
 
@@ -165,7 +165,7 @@ impl Node {
             stored.update("kubelet", os, Some(json!("linux")));
             is_ready = stored.field(&has_range).is_some();
             let ready = json!({ "type": "Ready", "status": if is_ready { "True" } else { "False" } });
-            let kubelet = json!({ "kubeletVersion": kayak_core::upgrade::version(&self.running.as_ref().unwrap().spec.image) });
+            let kubelet = json!({ "kubeletVersion": kayak_core::operations::upgrade::version(&self.running.as_ref().unwrap().spec.image) });
 stored.set_status(json!({ "conditions": [ready], "allocatable": { "pods": "110" }, "nodeInfo": kubelet }));
         });
         let processes = &self.running.as_ref().unwrap().processes;

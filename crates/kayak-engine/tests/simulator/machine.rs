@@ -5,17 +5,17 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use kayak_core::assets::{Assets, Content};
-use kayak_core::chain::chain;
+use kayak_core::base::chain::chain;
 use kayak_core::cluster::{Cluster, Images};
 use kayak_core::config::Config;
 use kayak_core::pki::{Authority, KeyStore};
 use kayak_core::plan::{Named, Plan};
-use kayak_engine::asset_dir::{self, Write};
+use kayak_core::render::assets::{Assets, Content};
 use kayak_engine::cluster::ClusterHandle;
 use kayak_engine::event::Event;
-use kayak_engine::keystore;
 use kayak_engine::reconcile::{Options, ReconcileError, decide, reconcile};
+use kayak_engine::store::asset_dir::{self, Write};
+use kayak_engine::store::keystore;
 use tempfile::TempDir;
 use time::OffsetDateTime;
 use tokio::task::JoinSet;
@@ -195,7 +195,7 @@ impl Machine {
     async fn up(&self, desired: &UpRequest) -> Result<bool, ReconcileError> {
         let (assets, issued) = self.render(desired);
         let options = Options {
-            stop_mode: kayak_core::shutdown::StopMode::Graceful,
+            stop_mode: kayak_core::node::shutdown::StopMode::Graceful,
             directory: &self.kept(),
             issued: &issued,
             named: &self.named(desired),

@@ -3,10 +3,10 @@
 use std::env;
 
 use fastrand::Rng;
+use kayak_core::base::paths::MANIFEST_DIR;
 use kayak_core::object::ObjectId;
-use kayak_core::paths::MANIFEST_DIR;
 use kayak_core::plan::Named;
-use kayak_engine::asset_dir;
+use kayak_engine::store::asset_dir;
 use serde_json::json;
 
 use crate::converged::OwnersFields;

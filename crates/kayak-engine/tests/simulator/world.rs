@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use camino::{Utf8Path, Utf8PathBuf};
-use kayak_core::names::TEMPORARY_PREFIX;
+use kayak_core::base::names::TEMPORARY_PREFIX;
+use kayak_core::base::paths::MANIFEST_DIR;
 use kayak_core::node::{InstanceStatus, MemberStatus, Status, UnitStatus};
 use kayak_core::object::short_digest;
-use kayak_core::paths::MANIFEST_DIR;
 use kayak_engine::driver::{FileContent, NodeSpec};
 
 use crate::objects::{Etcd, Key};

@@ -5,18 +5,19 @@ use std::process::ExitCode;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_backup::{BackupError, Encrypted, Recipients};
-use kayak_core::format;
-use kayak_engine::asset_dir;
+use kayak_core::base::format;
 use kayak_engine::driver::machines::{CHECKOUT, Record};
+use kayak_engine::store::asset_dir;
 use serde_json::json;
 
-use crate::backup::{new_passphrase, read_secret};
 use crate::context::Context;
+use crate::context::passphrase::ask_passphrase;
+use crate::context::preflight::require_root;
 use crate::error::CommandError;
-use crate::passphrase::ask_passphrase;
-use crate::preflight::require_root;
+use crate::host::atomic_write;
+use crate::output;
+use crate::session::backup::{new_passphrase, read_secret};
 use crate::session::require_own;
-use crate::{atomic_write, report};
 
 #[derive(clap::Subcommand)]
 pub enum AdminCommand {
@@ -48,7 +49,7 @@ pub fn run(cx: &Context, command: &AdminCommand) -> Result<ExitCode, CommandErro
         AdminCommand::Import(args) => (import(cx, &args.file, args.passphrase_file.as_deref())?, "imported"),
         AdminCommand::TakeOver(args) => return take_over::run(cx, args),
     };
-    report::result(cx.output, &json!({ "cluster": cluster }), &format!("{message} cluster `{cluster}`"))?;
+    output::result(cx.output, &json!({ "cluster": cluster }), &format!("{message} cluster `{cluster}`"))?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -2,15 +2,14 @@ mod cis;
 
 use std::process::ExitCode;
 
-use kayak_core::audit::{Finding, Verdict};
-use kayak_engine::asset_dir;
-use kayak_engine::audit::{Audit, look};
+use kayak_core::health::audit::{Finding, Verdict};
+use kayak_engine::health::audit::{Audit, look};
+use kayak_engine::store::asset_dir;
 use serde_json::json;
 
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::report::{self, Output};
-use crate::status_text;
+use crate::output::{self, Output, status};
 
 /// List the cluster's listening sockets and published ports; fail if a socket is reachable from other networks
 ///
@@ -32,14 +31,14 @@ pub fn run(cx: &Context, args: &AuditArgs) -> Result<ExitCode, CommandError> {
     let Audit { findings, guarded, services } = &audit;
     match cx.output {
         Output::Json => {
-            report::json(&json!({ "listeners": findings, "guarded": guarded, "services": services }))?;
+            output::json(&json!({ "listeners": findings, "guarded": guarded, "services": services }))?;
         }
         Output::Text => {
             let header = ["NODE", "PROTOCOL", "ADDRESS", "OWNER", "PROGRAM", "VERDICT"];
-            report::table(header, findings.iter().map(row));
+            output::table(header, findings.iter().map(row));
             if !services.is_empty() {
-                report::data("");
-                report::all(&status_text::services(services));
+                output::data("");
+                output::all(&status::services(services));
             }
         }
     }

@@ -8,10 +8,10 @@ use camino::{Utf8Path, Utf8PathBuf};
 use fs_err::os::unix::fs::OpenOptionsExt as _;
 use serde_json::json;
 
-use crate::backup::{S3Args, SourceArgs};
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::report::{self, Output};
+use crate::output::{self, Output};
+use crate::session::backup::{S3Args, SourceArgs};
 
 /// Save all objects, the configuration and the keys in one encrypted file
 ///
@@ -70,8 +70,8 @@ async fn list(cx: &Context, location: &str, s3: &S3Args) -> Result<(), CommandEr
     }
     let locations: Vec<_> = store.list().await?.iter().map(|name| store.location(name)).collect();
     match cx.output {
-        Output::Json => report::json(&locations)?,
-        Output::Text => report::all(&locations),
+        Output::Json => output::json(&locations)?,
+        Output::Text => output::all(&locations),
     }
     Ok(())
 }
@@ -82,9 +82,9 @@ fn keygen(cx: &Context, path: &Utf8Path) -> Result<(), CommandError> {
     file.write_all(identity.expose().as_bytes())?;
     file.sync_all()?;
     match cx.output {
-        Output::Json => report::json(&json!({ "recipient": public }))?,
-        Output::Text => report::data(&public),
+        Output::Json => output::json(&json!({ "recipient": public }))?,
+        Output::Text => output::data(&public),
     }
-    report::hint(&format!("keep `{path}` on another machine: without it, the backups cannot be opened"));
+    output::hint(&format!("keep `{path}` on another machine: without it, the backups cannot be opened"));
     Ok(())
 }

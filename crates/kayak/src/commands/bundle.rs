@@ -4,15 +4,15 @@ use std::time::Instant;
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_bundle::registry::{Access, Artifact, Login, Reference, RegistryError, Transfer};
 use kayak_bundle::{Bundle, Catalog, Options, architecture, build};
+use kayak_core::base::names::ADD_ONS;
 use kayak_core::config::Config;
-use kayak_core::names::ADD_ONS;
 use kayak_engine::driver::Cause;
 use serde_json::json;
 
 use crate::bundle::{self, RELEASED, TransferError};
 use crate::context::Context;
 use crate::error::CommandError;
-use crate::report::{self, Output, Progress};
+use crate::output::{self, Output, Progress};
 
 #[derive(clap::Subcommand)]
 pub enum BundleCommand {
@@ -127,19 +127,19 @@ pub fn run(cx: &Context, command: BundleCommand) -> Result<ExitCode, CommandErro
             let json = json!({ "images": images, "bytes": bundle.size(), "seconds": seconds });
             let megabytes = bundle.size() / 1_000_000;
             let text = format!("the bundle is up to date: {images} images, {megabytes} MB ({seconds:.1} s)");
-            report::result(cx.output, &json, &text)?;
+            output::result(cx.output, &json, &text)?;
         }
         BundleCommand::Ls { licenses: true } => list_licenses(cx)?,
         BundleCommand::Ls { licenses: false } => list_images(cx, &Bundle::open(&directory)?)?,
         BundleCommand::Verify => return verify(cx, &Bundle::open(&directory)?),
         BundleCommand::Export { file } => {
             Bundle::open(&directory)?.export(&file)?;
-            report::result(cx.output, &json!({ "file": file }), &format!("wrote {file}"))?;
+            output::result(cx.output, &json!({ "file": file }), &format!("wrote {file}"))?;
         }
         BundleCommand::Import { file } => {
             let bundle = Bundle::import(&file, &directory)?;
             let images = bundle.images().len();
-            report::result(
+            output::result(
                 cx.output,
                 &json!({ "images": images }),
                 &format!("imported {images} images from {file}"),
@@ -188,8 +188,8 @@ fn push(
 fn print_transfer(cx: &Context, transfer: &Transfer) -> Result<(), CommandError> {
     let reference = transfer.reference.to_string();
     match cx.output {
-        Output::Json => report::json(&json!({ "reference": reference, "bytes": transfer.bytes }))?,
-        Output::Text => report::data(&reference),
+        Output::Json => output::json(&json!({ "reference": reference, "bytes": transfer.bytes }))?,
+        Output::Text => output::data(&reference),
     }
     Ok(())
 }
@@ -201,13 +201,13 @@ fn list_images(cx: &Context, bundle: &Bundle) -> Result<(), CommandError> {
             .iter()
             .map(|i| json!({ "reference": i.reference(), "digest": i.digest().to_string(), "bytes": i.size(), "licenses": i.licenses() }))
             .collect();
-        return Ok(report::json(&images)?);
+        return Ok(output::json(&images)?);
     }
     let rows = bundle.images().iter().map(|image| {
         let size = format!("{} MB", image.size() / 1_000_000);
         [image.reference().to_owned(), size, image.digest().to_string()]
     });
-    report::table(["IMAGE", "SIZE", "DIGEST"], rows);
+    output::table(["IMAGE", "SIZE", "DIGEST"], rows);
     Ok(())
 }
 
@@ -217,18 +217,18 @@ fn list_licenses(cx: &Context) -> Result<(), CommandError> {
         catalog.components().iter().map(|c| [c.name.clone(), c.version.to_string(), c.license.clone()]);
     if cx.output == Output::Json {
         let object = |[name, version, license]: [String; 3]| json!({ "component": name, "version": version, "license": license });
-        return Ok(report::json(&rows.map(object).collect::<Vec<_>>())?);
+        return Ok(output::json(&rows.map(object).collect::<Vec<_>>())?);
     }
-    report::table(["COMPONENT", "VERSION", "LICENCE"], rows);
+    output::table(["COMPONENT", "VERSION", "LICENCE"], rows);
     Ok(())
 }
 
 fn verify(cx: &Context, bundle: &Bundle) -> Result<ExitCode, CommandError> {
     let damage = bundle.verify()?;
     if cx.output == Output::Json {
-        report::json(&damage.iter().map(ToString::to_string).collect::<Vec<_>>())?;
+        output::json(&damage.iter().map(ToString::to_string).collect::<Vec<_>>())?;
     } else if damage.is_empty() {
-        report::note(&format!("{} images are intact", bundle.images().len()));
+        output::note(&format!("{} images are intact", bundle.images().len()));
     } else {
         // Otherwise the next build would keep the damaged files.
         bundle.discard(&damage)?;

@@ -3,16 +3,17 @@ use std::process::ExitCode;
 
 use kayak_core::pki::{Rotation, RotationStep};
 use kayak_core::plan::Named;
-use kayak_engine::status::{CertificateReport, certificates};
-use kayak_engine::{asset_dir, keystore, remote};
+use kayak_engine::health::status::{CertificateReport, certificates};
+use kayak_engine::reconcile::remote;
+use kayak_engine::store::{asset_dir, keystore};
 use serde_json::json;
 use time::OffsetDateTime;
 
 use crate::args::{ConfigArgs, RunArgs};
-use crate::configuration::{Configuration, Rendering};
+use crate::context::configuration::{Configuration, Rendering};
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::report::{self, Output};
+use crate::output::{self, Output};
 use crate::session::{Session, require_own};
 
 /// List certificates and keys: who uses them, when they expire, and who renews them
@@ -69,7 +70,7 @@ pub fn run(cx: &Context, args: &CertsArgs) -> Result<ExitCode, CommandError> {
 fn list(cx: &Context, name: &str) -> Result<ExitCode, CommandError> {
     let all = block_on(async { Ok(certificates(&cx.open(name).await?).await) })?;
     if cx.output == Output::Json {
-        report::json(&all)?;
+        output::json(&all)?;
         return Ok(ExitCode::SUCCESS);
     }
     let row = |it: CertificateReport| {
@@ -81,9 +82,9 @@ fn list(cx: &Context, name: &str) -> Result<ExitCode, CommandError> {
         let [user, renewed_by] = it.used.map_or(["?"; 2], |used| [used.user, used.renewed_by]);
         [it.name, user.into(), expires, renewed_by.into()]
     };
-    report::table(["NAME", "USED BY", "EXPIRES", "RENEWED BY"], all.into_iter().map(row));
+    output::table(["NAME", "USED BY", "EXPIRES", "RENEWED BY"], all.into_iter().map(row));
     if keystore::recorded_rotation(&cx.dirs.assets(name))?.is_some() {
-        report::hint("not all keys are replaced yet: `kayak certs rotate-ca` continues");
+        output::hint("not all keys are replaced yet: `kayak certs rotate-ca` continues");
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -102,7 +103,7 @@ fn renew(cx: &Context, name: &str, args: &RenewArgs) -> Result<ExitCode, Command
     let named = if args.names.is_empty() { renewable } else { BTreeSet::from_iter(args.names.clone()) };
     session.reconcile(Rendering::renewed(assets, &named)?, &Named::keeping_programs(), None)?;
     let message = format!("renewed {}", Vec::from_iter(named.clone()).join(", "));
-    report::result(cx.output, &json!({ "renewed": named }), &message)?;
+    output::result(cx.output, &json!({ "renewed": named }), &message)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -148,7 +149,7 @@ fn rotate(cx: &Context, name: &str, args: &RotateArgs) -> Result<ExitCode, Comma
     keystore::record_rotation(&directory, step.next().map(|_| done))?;
     cx.publish_assets(name)?;
     let (number, next) = result(step);
-    report::result(cx.output, &json!({ "step": number, "of": 3 }), &format!("step {number} of 3: {next}"))?;
+    output::result(cx.output, &json!({ "step": number, "of": 3 }), &format!("step {number} of 3: {next}"))?;
     Ok(ExitCode::SUCCESS)
 }
 

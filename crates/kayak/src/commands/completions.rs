@@ -2,7 +2,8 @@ use std::process::ExitCode;
 
 use clap_complete::Shell;
 
-use crate::{help, report};
+use crate::commands::help;
+use crate::output;
 
 /// Print a completion script for a shell
 #[derive(clap::Args)]
@@ -15,6 +16,6 @@ pub struct CompletionsArgs {
 pub fn run(args: &CompletionsArgs) -> ExitCode {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut help::command(), "kayak", &mut script);
-    report::data(&String::from_utf8_lossy(&script));
+    output::data(&String::from_utf8_lossy(&script));
     ExitCode::SUCCESS
 }

@@ -5,13 +5,13 @@ use std::process::ExitCode;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_core::config;
-use kayak_core::preflight::even_controllers;
+use kayak_core::health::preflight::even_controllers;
 use serde_json::json;
 
-use crate::configuration::{Configuration, read};
-use crate::context::Context;
+use crate::context::configuration::{Configuration, read};
+use crate::context::{Context, preflight};
 use crate::error::CommandError;
-use crate::{preflight, report};
+use crate::output;
 
 #[derive(clap::Subcommand)]
 pub enum ConfigCommand {
@@ -41,9 +41,9 @@ pub enum ConfigCommand {
 
 pub fn run(cx: &Context, command: ConfigCommand) -> Result<ExitCode, CommandError> {
     match command {
-        ConfigCommand::Init { file: None } => report::data(&config::annotated()),
+        ConfigCommand::Init { file: None } => output::data(&config::annotated()),
         ConfigCommand::Init { file: Some(file) } => init(&file)?,
-        ConfigCommand::Schema => report::data(&serde_json::to_string_pretty(&config::schema())?),
+        ConfigCommand::Schema => output::data(&serde_json::to_string_pretty(&config::schema())?),
         ConfigCommand::Validate { file } => validate(cx, &file)?,
         ConfigCommand::Show => return stored::show(cx),
         ConfigCommand::Edit(args) => return stored::edit(cx, &args),
@@ -60,8 +60,8 @@ fn init(file: &Utf8Path) -> Result<(), CommandError> {
         }
         Err(error) => return Err(error.into()),
     }
-    report::note(&format!("wrote {file}"));
-    report::hint(&format!("edit it, then run `kayak up --config {file}`"));
+    output::note(&format!("wrote {file}"));
+    output::hint(&format!("edit it, then run `kayak up --config {file}`"));
     Ok(())
 }
 
@@ -76,7 +76,7 @@ fn validate(cx: &Context, file: &Utf8Path) -> Result<(), CommandError> {
     let text = text.unwrap_or_default();
     let message = format!("{file}: the configuration of cluster `{}` is valid{text}", config.name);
     let value = json!({ "name": config.name, "findings": [], "warnings": Vec::from_iter(warning) });
-    Ok(report::result(cx.output, &value, &message)?)
+    Ok(output::result(cx.output, &value, &message)?)
 }
 
 #[cfg(test)]

@@ -14,8 +14,8 @@ use tokio::net::TcpListener;
 use crate::context::{Context, block_on};
 use crate::dashboard::{Dashboard, Viewer};
 use crate::error::CommandError;
-use crate::invoking_user::InvokingUser;
-use crate::report::{self, Output};
+use crate::host::invoking_user::InvokingUser;
+use crate::output::{self, Output};
 
 /// Show the cluster in a browser: nodes, problems, workloads, logs and events
 ///
@@ -82,10 +82,10 @@ pub fn run(cx: &Context, args: &DashboardArgs) -> Result<ExitCode, CommandError>
         })?;
         let dashboard = Dashboard::new(title, Viewer::new(config)?, listener.local_addr()?)?;
         let print = |link: &str| match cx.output {
-            Output::Json => report::data(&json!({ "url": link }).to_string()),
-            Output::Text => report::data(link),
+            Output::Json => output::data(&json!({ "url": link }).to_string()),
+            Output::Text => output::data(link),
         };
-        report::note("open this link, which works once; Ctrl-C ends the dashboard");
+        output::note("open this link, which works once; Ctrl-C ends the dashboard");
         let link = dashboard.link();
         print(&link);
         let _redirect = if args.no_open {

@@ -2,10 +2,10 @@ use std::process::ExitCode;
 
 use serde_json::json;
 
-use crate::boot::remove_units;
 use crate::context::Context;
 use crate::error::CommandError;
-use crate::report;
+use crate::host::boot::remove_units;
+use crate::output;
 
 pub fn run(cx: &Context) -> Result<ExitCode, CommandError> {
     cx.require_access()?;
@@ -17,6 +17,6 @@ pub fn run(cx: &Context) -> Result<ExitCode, CommandError> {
     let removed = remove_units(&cx.dirs, &name)?;
     let result = if removed.is_empty() { "was not enabled" } else { "no longer starts at boot" };
     let json = json!({ "cluster": name, "removed": removed });
-    report::result(cx.output, &json, &format!("cluster `{name}` {result}"))?;
+    output::result(cx.output, &json, &format!("cluster `{name}` {result}"))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -1,22 +1,23 @@
 use std::process::ExitCode;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use kayak_core::assets::CLUSTER_FILE;
-use kayak_core::chain::chain;
-use kayak_core::paths::ACTING_FILE;
+use kayak_core::base::chain::chain;
+use kayak_core::base::paths::ACTING_FILE;
+use kayak_core::node::shutdown::StopMode;
 use kayak_core::plan::{ContainerState, Fact};
-use kayak_core::shutdown::StopMode;
+use kayak_core::render::assets::CLUSTER_FILE;
 use kayak_engine::cluster::ClusterHandle;
 use kayak_engine::driver::{Comparison, Leftover, NodeId};
 use kayak_engine::host::is_root;
-use kayak_engine::{asset_dir, remote, shutdown};
+use kayak_engine::reconcile::{remote, shutdown};
+use kayak_engine::store::asset_dir;
 use serde_json::json;
 
 use crate::args::{ConfigArgs, StopArgs};
-use crate::boot::remove_units;
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::report::{self, Output, Progress};
+use crate::host::boot::remove_units;
+use crate::output::{self, Output, Progress};
 use crate::session::confirm;
 
 /// Remove the cluster and everything it created on this machine
@@ -69,7 +70,7 @@ pub fn run(cx: &Context, args: &DownArgs) -> Result<ExitCode, CommandError> {
         block_on(async { Ok(machines.require_current().await?) })?;
     }
     let was_known = cx.dirs.cluster(&name).exists();
-    crate::volumes::print_deleted(cx, &name, |_| true);
+    crate::session::volumes::print_deleted(cx, &name, |_| true);
     let machines =
         cx.machines().map(|it| it.placements().into_iter().map(|machine| machine.name).collect::<Vec<_>>());
     let from = machines.as_ref().map(|names| format!(" from {}", names.join(", "))).unwrap_or_default();
@@ -90,7 +91,7 @@ pub fn run(cx: &Context, args: &DownArgs) -> Result<ExitCode, CommandError> {
     cx.dirs.remove_unused_cache()?;
     progress.finish();
     if cx.output == Output::Json {
-        report::json(&json!({ "removed": name, "differences": found }))?;
+        output::json(&json!({ "removed": name, "differences": found }))?;
     }
     log_others(&found);
     if !found.left.is_empty() {
@@ -98,16 +99,16 @@ pub fn run(cx: &Context, args: &DownArgs) -> Result<ExitCode, CommandError> {
     }
     if cx.output == Output::Text {
         match joined {
-            None if was_known => report::note(&format!("cluster `{name}` is gone")),
-            None => report::note(&format!("nothing of cluster `{name}` is on this machine")),
+            None if was_known => output::note(&format!("cluster `{name}` is gone")),
+            None => output::note(&format!("nothing of cluster `{name}` is on this machine")),
             Some((node, Fact::Known(false))) => {
-                report::note(&format!(
+                output::note(&format!(
                     "node `{node}` is removed from this machine; its cluster had removed it before"
                 ));
             }
             Some((node, Fact::Known(true) | Fact::Unknown(_))) => {
-                report::note(&format!("node `{node}` is removed from this machine"));
-                report::hint(&format!("remove it from its cluster, too: there, `kayak node remove {node}`"));
+                output::note(&format!("node `{node}` is removed from this machine"));
+                output::hint(&format!("remove it from its cluster, too: there, `kayak node remove {node}`"));
             }
         }
     }
@@ -155,7 +156,7 @@ fn forget(cx: &Context, cluster: &str, yes: bool) -> Result<ExitCode, CommandErr
     let directory = cx.dirs.cluster(&cx.cluster_name()?);
     confirm(yes, &format!("Remove your copy of the keys of cluster `{cluster}`?"))?;
     fs_err::remove_dir_all(&directory)?;
-    report::result(cx.output, &json!({ "removed": cluster }), &format!("removed {directory}"))?;
+    output::result(cx.output, &json!({ "removed": cluster }), &format!("removed {directory}"))?;
     Ok(ExitCode::SUCCESS)
 }
 

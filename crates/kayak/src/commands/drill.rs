@@ -5,19 +5,18 @@ use std::time::{Duration, Instant};
 
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use kayak_core::cluster::Cluster;
-use kayak_core::drill::{FAULTS, Fault, Places, Refusal, Repair};
+use kayak_core::operations::drill::{FAULTS, Fault, Places, Refusal, Repair};
 use kayak_core::plan::Observed;
-use kayak_engine::asset_dir;
 use kayak_engine::cluster::ClusterHandle;
-use kayak_engine::drill::{self, Injected, Load, Target, TerminatedPods};
+use kayak_engine::operations::drill::{self, Injected, Load, Target, TerminatedPods};
+use kayak_engine::store::asset_dir;
 use serde_json::json;
 
 use self::outcome::{Outcome, Timeline};
 use crate::args::RunArgs;
-use crate::context::{Context, block_on};
+use crate::context::{Context, block_on, kubectl};
 use crate::error::CommandError;
-use crate::kubectl;
-use crate::report::{self, Output, Progress};
+use crate::output::{self, Output, Progress};
 use crate::session::{Session, confirm, require_own};
 
 /// Inject faults, and measure how the cluster recovers
@@ -90,7 +89,7 @@ pub fn run(cx: &Context, args: &DrillArgs) -> Result<ExitCode, CommandError> {
     for fault in faults {
         let outcome = drills.drill(fault, &observed)?;
         if cx.output == Output::Json {
-            report::json(&outcome)?;
+            output::json(&outcome)?;
         }
         let failed = outcome.failure();
         outcomes.push(outcome);
@@ -124,7 +123,7 @@ fn list(cx: &Context, name: &str, node: Option<&str>) -> Result<ExitCode, Comman
         let survived = if reason.is_none() { "✓" } else { "✗" };
         let cells = [survived, fault.name, &some(&nodes), fault.breaks, fault.repaired_by];
         rows.push(cells.map(str::to_owned));
-        refusals.extend(reason.iter().map(|reason| report::verdict(fault.name, Some(false), Some(reason))));
+        refusals.extend(reason.iter().map(|reason| output::verdict(fault.name, Some(false), Some(reason))));
         data.push(json!({
             "fault": fault.name, "nodes": nodes, "breaks": fault.breaks, "repairedBy": fault.repaired_by,
             "survived": reason.is_none(), "reason": reason,
@@ -133,19 +132,19 @@ fn list(cx: &Context, name: &str, node: Option<&str>) -> Result<ExitCode, Comman
         }));
     }
     if cx.output == Output::Json {
-        report::json(&data)?;
+        output::json(&data)?;
         return Ok(ExitCode::SUCCESS);
     }
-    report::table(["", "FAULT", "NODE", "BREAKS", "REPAIRED BY"], rows);
+    output::table(["", "FAULT", "NODE", "BREAKS", "REPAIRED BY"], rows);
     if !refusals.is_empty() {
-        report::note("\nnot survived as the cluster is now:");
-        report::note(&refusals.join("\n"));
+        output::note("\nnot survived as the cluster is now:");
+        output::note(&refusals.join("\n"));
     }
     if !unhealthy.is_empty() {
-        report::note("\nthe cluster is unhealthy, and a drill would first wait until it is healthy:");
+        output::note("\nthe cluster is unhealthy, and a drill would first wait until it is healthy:");
         unhealthy.iter().for_each(outcome::report);
     }
-    report::hint("`kayak drill FAULT` injects one, `--teach` explains it meanwhile");
+    output::hint("`kayak drill FAULT` injects one, `--teach` explains it meanwhile");
     Ok(ExitCode::SUCCESS)
 }
 
@@ -219,12 +218,12 @@ impl Drills<'_> {
         for fault in all {
             match self.aim(fault, &cluster.assets.cluster, &places, &observed) {
                 Ok(nodes) => {
-                    report::note(&format!("{}: {}, now on {}", fault.name, fault.breaks, nodes.join(", ")));
+                    output::note(&format!("{}: {}, now on {}", fault.name, fault.breaks, nodes.join(", ")));
                     chosen.push(fault);
                 }
                 Err(refusal) if self.args.all => {
                     let reason = format!("left out: {refusal}");
-                    report::note(&report::verdict(fault.name, Some(false), Some(&reason)));
+                    output::note(&output::verdict(fault.name, Some(false), Some(&reason)));
                 }
                 Err(refusal) => return Err(refused(fault, &refusal)),
             }
@@ -233,7 +232,7 @@ impl Drills<'_> {
             chosen.iter().map(|fault| format!("`{}`", fault.repair_command())).collect();
         repairs.sort_unstable();
         repairs.dedup();
-        report::note(&format!("If this is interrupted, {} repairs the cluster.", repairs.join(" or ")));
+        output::note(&format!("If this is interrupted, {} repairs the cluster.", repairs.join(" or ")));
         Ok((chosen, observed))
     }
 
@@ -293,7 +292,7 @@ impl Drills<'_> {
         });
         let timeline = Timeline { held, ..waited? };
         if let Ok(Err(error)) = repaired {
-            report::note(&report::verdict("the repair failed", Some(false), Some(&error.line())));
+            output::note(&output::verdict("the repair failed", Some(false), Some(&error.line())));
         }
         progress.done_if("what broke works again", timeline.back);
         progress.done_if("the cluster is healthy", timeline.well);
@@ -318,7 +317,7 @@ impl Drills<'_> {
             let back = drill::restored(&cluster, target, injected, self.timeout, &report).await;
             if let Err(late) = &back {
                 let reason = late.to_string();
-                report::note(&report::verdict("what broke does not work again", Some(false), Some(&reason)));
+                output::note(&output::verdict("what broke does not work again", Some(false), Some(&reason)));
             }
             let back = back.ok().map(|()| at.elapsed().as_secs_f64());
             let healthy = drill::healthy(&cluster, &mut injected.pods, self.timeout, &report).await?;
@@ -350,7 +349,7 @@ impl Drills<'_> {
         let look: Vec<_> = fault.look.iter().map(command).collect();
         let title = format!("{} ({})", fault.breaks, nodes.join(", "));
         progress.lesson((fault.name, &title), fault.why, "in another terminal:", &look);
-        report::note(&format!("  Repaired by: {}.", fault.repaired_by));
+        output::note(&format!("  Repaired by: {}.", fault.repaired_by));
         progress.wait_for_key();
     }
 
@@ -370,13 +369,13 @@ impl Drills<'_> {
             .unwrap_or_default(),
         };
         if let Some(command) = &command {
-            report::note(&format!("  `kayak status` names the repair: `{command}`"));
+            output::note(&format!("  `kayak status` names the repair: `{command}`"));
         }
         if !self.args.teach {
             return (Duration::ZERO, command);
         }
         let start = Instant::now();
-        report::note("  The cluster stays broken until you continue: look at it.");
+        output::note("  The cluster stays broken until you continue: look at it.");
         progress.wait_for_key();
         (start.elapsed(), command)
     }

@@ -1,14 +1,14 @@
 use std::process::ExitCode;
 
-use kayak_core::boot::Init;
-use kayak_engine::asset_dir;
+use kayak_core::render::boot::Init;
 use kayak_engine::driver::machines::Machines;
+use kayak_engine::store::asset_dir;
 use serde_json::json;
 
-use crate::boot::{Unit, running_init};
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::report::{self, Output};
+use crate::host::boot::{Unit, running_init};
+use crate::output::{self, Output};
 
 /// Start the cluster at boot
 ///
@@ -50,12 +50,12 @@ pub fn run(cx: &Context, args: &EnableArgs) -> Result<ExitCode, CommandError> {
     let _lock = cx.lock(&name)?;
     let written = Unit::of(init, &cx.dirs, &name)?.write()?;
     match cx.output {
-        Output::Json => report::json(&json!({ "cluster": name, "written": written }))?,
-        Output::Text if written.is_empty() => report::note(&format!("cluster `{name}` was enabled already")),
+        Output::Json => output::json(&json!({ "cluster": name, "written": written }))?,
+        Output::Text if written.is_empty() => output::note(&format!("cluster `{name}` was enabled already")),
         Output::Text => {
-            report::note(&format!("cluster `{name}` will start at boot; wrote"));
+            output::note(&format!("cluster `{name}` will start at boot; wrote"));
             for path in &written {
-                report::data(path.as_str());
+                output::data(path.as_str());
             }
         }
     }
@@ -81,6 +81,6 @@ pub(super) fn on_machines(
     } else {
         format!("cluster `{name}` {result} at boot{}", lines.collect::<String>())
     };
-    report::result(cx.output, &json!({ "cluster": name, verb: changed }), &message)?;
+    output::result(cx.output, &json!({ "cluster": name, verb: changed }), &message)?;
     Ok(ExitCode::SUCCESS)
 }

@@ -2,16 +2,15 @@ mod adopt;
 
 use std::process::{Command, ExitCode};
 
-use kayak_agent::etcd::Members;
-use kayak_engine::status::{self, EtcdReport};
+use kayak_agent::control_plane::etcd::Members;
+use kayak_engine::health::status::{self, EtcdReport};
 use serde_json::json;
 
-use crate::context::{Context, block_on};
+use crate::context::{Context, block_on, etcd};
 use crate::error::CommandError;
-use crate::etcd;
-use crate::report::{self, Output, Progress};
+use crate::output::status::megabytes;
+use crate::output::{self, Output, Progress};
 use crate::session::running_cluster;
-use crate::status_text::{self, megabytes};
 
 #[derive(clap::Subcommand)]
 pub enum EtcdCommand {
@@ -42,8 +41,8 @@ pub enum EtcdCommand {
 pub fn run(cx: &Context, command: &EtcdCommand) -> Result<ExitCode, CommandError> {
     match command {
         EtcdCommand::Status => return print_status(cx),
-        EtcdCommand::Members if cx.output == Output::Json => report::json(&etcd_report(cx)?.members)?,
-        EtcdCommand::Members => report::all(&status_text::etcd(&etcd_report(cx)?)),
+        EtcdCommand::Members if cx.output == Output::Json => output::json(&etcd_report(cx)?.members)?,
+        EtcdCommand::Members => output::all(&output::status::etcd(&etcd_report(cx)?)),
         EtcdCommand::Defrag => defragment(cx)?,
         EtcdCommand::MoveLeader { node } => move_leader(cx, node.as_deref())?,
         EtcdCommand::Ctl { arguments } => return Ok(cx.hand_over(etcdctl(cx, arguments)?)?),
@@ -60,12 +59,12 @@ fn etcd_report(cx: &Context) -> Result<EtcdReport, CommandError> {
 fn print_status(cx: &Context) -> Result<ExitCode, CommandError> {
     let etcd = etcd_report(cx)?;
     match cx.output {
-        Output::Json => report::json(&etcd)?,
-        Output::Text => report::all(
+        Output::Json => output::json(&etcd)?,
+        Output::Text => output::all(
             &[
-                status_text::etcd(&etcd),
-                vec![status_text::last_backup(&etcd)],
-                status_text::etcd_warnings(&etcd),
+                output::status::etcd(&etcd),
+                vec![output::status::last_backup(&etcd)],
+                output::status::etcd_warnings(&etcd),
             ]
             .concat(),
         ),
@@ -81,10 +80,10 @@ fn defragment(cx: &Context) -> Result<(), CommandError> {
     let done = block_on(progress.step("compact and defragment", work))?;
     progress.finish();
     if cx.output == Output::Json {
-        return Ok(report::json(&done)?);
+        return Ok(output::json(&done)?);
     }
     let rows = done.into_iter().map(|it| [it.node, megabytes(it.bytes_before), megabytes(it.bytes_after)]);
-    report::table(["ETCD", "BEFORE", "AFTER"], rows);
+    output::table(["ETCD", "BEFORE", "AFTER"], rows);
     Ok(())
 }
 
@@ -98,7 +97,7 @@ fn move_leader(cx: &Context, node: Option<&str>) -> Result<(), CommandError> {
     let leader = block_on(async {
         Ok(Members::new(&addresses, &etcd::credentials(cx, &name)?).move_leader(node).await?)
     })?;
-    Ok(report::result(cx.output, &json!({ "leader": leader }), &format!("`{leader}` leads etcd"))?)
+    Ok(output::result(cx.output, &json!({ "leader": leader }), &format!("`{leader}` leads etcd"))?)
 }
 
 fn etcdctl(cx: &Context, arguments: &[String]) -> Result<Command, CommandError> {

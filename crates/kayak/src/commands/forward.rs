@@ -1,12 +1,12 @@
 use std::process::ExitCode;
 
-use kayak_core::ports::API_PORT;
-use kayak_engine::asset_dir;
+use kayak_core::base::ports::API_PORT;
+use kayak_engine::store::asset_dir;
 use serde_json::json;
 
 use crate::context::Context;
 use crate::error::CommandError;
-use crate::report;
+use crate::output;
 
 /// Forward a loopback port to the API of a cluster with `machines`, until Ctrl-C
 ///
@@ -31,7 +31,7 @@ pub fn run(cx: &Context, args: &ForwardArgs) -> Result<ExitCode, CommandError> {
     let address = machines.forward(&cluster.controllers().collect::<Vec<_>>(), API_PORT, args.port);
     let address = address.map_err(|error| CommandError::from_cause(error).hint("choose another `--port`"))?;
     let server = format!("https://{address}");
-    report::result(
+    output::result(
         cx.output,
         &json!({ "server": server }),
         &format!("{server} leads to the API of `{name}`"),

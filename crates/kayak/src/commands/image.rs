@@ -2,18 +2,17 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use camino::Utf8PathBuf;
-use kayak_core::image_name::normalize;
-use kayak_core::paths::ACTING_FILE;
+use kayak_core::base::paths::ACTING_FILE;
+use kayak_core::config::image_name::normalize;
 use kayak_core::plan::ContainerState;
-use kayak_engine::asset_dir;
 use kayak_engine::driver::{Driver, NodeId, reachable_nodes};
-use kayak_engine::images::{self, Images, Source, docker};
+use kayak_engine::operations::images::{self, Images, Source, docker};
+use kayak_engine::store::asset_dir;
 use serde::Serialize;
 
-use crate::context::{Context, block_on};
-use crate::disks;
+use crate::context::{Context, block_on, disks};
 use crate::error::CommandError;
-use crate::report::{self, Output, Progress};
+use crate::output::{self, Output, Progress};
 
 const PURPOSE: &str = "load the images";
 
@@ -86,15 +85,15 @@ fn load(cx: &Context, cluster: &str, args: LoadArgs) -> Result<(), CommandError>
     })?;
     progress.finish();
     if cx.output == Output::Json {
-        return Ok(report::json(&loaded)?);
+        return Ok(output::json(&loaded)?);
     }
-    loaded.images.iter().for_each(|image| report::data(image));
+    loaded.images.iter().for_each(|image| output::data(image));
     let others = if loaded.served {
         "other nodes pull it from here when they need it"
     } else {
         "no other node gets it: load it on a controller's machine for that"
     };
-    report::note(&format!("loaded into {}; {others}", loaded.nodes.join(", ")));
+    output::note(&format!("loaded into {}; {others}", loaded.nodes.join(", ")));
     Ok(())
 }
 
@@ -107,7 +106,7 @@ async fn load_into_nodes(cx: &Context, cluster: &str, images: &Images) -> Result
     for node in &nodes {
         needs.push((driver.disk(node, None).await?, images.size_in_node()?));
     }
-    kayak_core::disk::require(PURPOSE, &needs)?;
+    kayak_core::node::disk::require(PURPOSE, &needs)?;
     for node in nodes {
         loaded.images = images.load(driver.as_ref(), &node).await?;
         loaded.served = loaded.served || driver.get(&node, ACTING_FILE.into()).await?.is_some();
@@ -119,10 +118,10 @@ async fn load_into_nodes(cx: &Context, cluster: &str, images: &Images) -> Result
 fn list(cx: &Context, cluster: &str) -> Result<(), CommandError> {
     let places = block_on(async { places(cx.driver().as_ref(), cluster).await })?;
     match cx.output {
-        Output::Json => report::json(&places)?,
+        Output::Json => output::json(&places)?,
         Output::Text => {
             let rows = places.into_iter().map(|(image, nodes)| [image, nodes.join(", ")]);
-            report::table(["IMAGE", "NODES"], rows);
+            output::table(["IMAGE", "NODES"], rows);
         }
     }
     Ok(())
@@ -147,7 +146,7 @@ fn remove(cx: &Context, cluster: &str, names: &[String]) -> Result<(), CommandEr
         }
         Ok(nodes.into_iter().map(|node| node.name).collect::<Vec<_>>())
     })?;
-    Ok(report::result(cx.output, &nodes, &format!("removed from {}", nodes.join(", ")))?)
+    Ok(output::result(cx.output, &nodes, &format!("removed from {}", nodes.join(", ")))?)
 }
 
 async fn running(driver: &dyn Driver, cluster: &str) -> Result<Vec<NodeId>, CommandError> {

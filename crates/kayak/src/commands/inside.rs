@@ -6,18 +6,19 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Subcommand;
-use kayak_agent::{
-    agent, etcd, init, inspect, instance, look, member, pods, probe, programs, sockets, status, stop_pods,
-};
-use kayak_core::duration::age;
-use kayak_core::paths::NODE_CONFIG;
-use kayak_core::pods::PodRow;
-use kayak_core::sockets::SocketRow;
-use kayak_engine::keystore;
+use kayak_agent::control_plane::etcd;
+use kayak_agent::entry::{init, inspect, instance, look, member, probe, sockets, stop_pods};
+use kayak_agent::node::{pods, programs};
+use kayak_agent::{agent, status};
+use kayak_core::base::duration::age;
+use kayak_core::base::paths::NODE_CONFIG;
+use kayak_core::node::pods::PodRow;
+use kayak_core::node::sockets::SocketRow;
+use kayak_engine::store::keystore;
 
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::report::{self, Output};
+use crate::output::{self, Output};
 
 #[derive(Subcommand)]
 pub enum InsideCommand {
@@ -163,11 +164,11 @@ pub fn run(cx: &Context, command: InsideCommand) -> Result<ExitCode, CommandErro
         }
         InsideCommand::RenewCertificates => {
             let renewed = keystore::renew_in_node("/".into(), time::OffsetDateTime::now_utc())?;
-            report::all(&renewed.into_iter().map(camino::Utf8PathBuf::into_string).collect::<Vec<_>>());
+            output::all(&renewed.into_iter().map(camino::Utf8PathBuf::into_string).collect::<Vec<_>>());
         }
         InsideCommand::UpdatePrograms => block_on(async { Ok(programs::update(std::io::stdin()).await?) })?,
         InsideCommand::ScheduledBackup => {
-            report::data(&block_on(crate::backup::scheduled::run())?.to_string());
+            output::data(&block_on(crate::session::backup::scheduled::run())?.to_string());
         }
         InsideCommand::Probe(args) => block_on(async { Ok(probe::run(args.into()).await?) })?,
         InsideCommand::Pods { tail } => {
@@ -175,25 +176,25 @@ pub fn run(cx: &Context, command: InsideCommand) -> Result<ExitCode, CommandErro
             print(cx, &rows)?;
         }
         InsideCommand::StopPods => {
-            let report = |progress| report::data(&serde_json::json!(progress).to_string());
+            let report = |progress| output::data(&serde_json::json!(progress).to_string());
             block_on(async { Ok(stop_pods::run(tokio::io::stdin(), report).await?) })?;
         }
         InsideCommand::Sockets => {
             let rows = block_on(async { Ok(sockets::list().await?) })?;
             print_sockets(cx, &rows)?;
         }
-        InsideCommand::Inspect => report::json(&inspect::node()?)?,
+        InsideCommand::Inspect => output::json(&inspect::node()?)?,
         InsideCommand::Look { follow: true } => {
             block_on(async { Ok(look::follow(tokio::io::stdout()).await?) })?;
         }
         InsideCommand::Look { follow: false } => {
-            report::json(&block_on(async { Ok(look::once().await) })?)?;
+            output::json(&block_on(async { Ok(look::once().await) })?)?;
         }
         InsideCommand::AgentStatus { follow: true } => {
             block_on(async { Ok(status::follow(tokio::io::stdout()).await?) })?;
         }
         InsideCommand::AgentStatus { follow: false } => {
-            report::json(&block_on(async { Ok(status::read().await?) })?)?;
+            output::json(&block_on(async { Ok(status::read().await?) })?)?;
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -201,7 +202,7 @@ pub fn run(cx: &Context, command: InsideCommand) -> Result<ExitCode, CommandErro
 
 fn print(cx: &Context, pods: &[PodRow]) -> Result<(), CommandError> {
     if cx.output == Output::Json {
-        return Ok(report::json(&pods)?);
+        return Ok(output::json(&pods)?);
     }
     let rows = pods.iter().flat_map(|pod| {
         pod.containers.iter().map(|container| {
@@ -217,13 +218,13 @@ fn print(cx: &Context, pods: &[PodRow]) -> Result<(), CommandError> {
             ]
         })
     });
-    report::table(["NAMESPACE", "POD", "CONTAINER", "STATE", "RESTARTS", "AGE", "IMAGE"], rows);
+    output::table(["NAMESPACE", "POD", "CONTAINER", "STATE", "RESTARTS", "AGE", "IMAGE"], rows);
     Ok(())
 }
 
 fn print_sockets(cx: &Context, sockets: &[SocketRow]) -> Result<(), CommandError> {
     if cx.output == Output::Json {
-        return Ok(report::json(&sockets)?);
+        return Ok(output::json(&sockets)?);
     }
     let mut rows = Vec::new();
     for socket in sockets {
@@ -238,7 +239,7 @@ fn print_sockets(cx: &Context, sockets: &[SocketRow]) -> Result<(), CommandError
             row([process.pid.to_string(), process.program.clone(), process.owner.to_string()]);
         }
     }
-    report::table(["PROTOCOL", "ADDRESS", "PID", "PROGRAM", "OWNER"], rows);
+    output::table(["PROTOCOL", "ADDRESS", "PID", "PROGRAM", "OWNER"], rows);
     Ok(())
 }
 

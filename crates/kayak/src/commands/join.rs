@@ -4,22 +4,24 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use camino::Utf8PathBuf;
-use kayak_core::assets::{Assets, CLUSTER_FILE, Content};
+use kayak_core::base::ports::API_PORT;
 use kayak_core::cluster::{Cluster, InterfaceAddress, MachineFacts, Node};
 use kayak_core::config::{Config, Taint, TaintEffect};
-use kayak_core::join::{CaHash, JoiningNode, MachineSettings, Token, node_address, node_name};
+use kayak_core::join::{CaHash, Token, node_name};
 use kayak_core::pki::{Authority, KeyStore, Pair, RegistryKeys, Secret};
 use kayak_core::plan::Named;
-use kayak_core::ports::API_PORT;
-use kayak_engine::asset_dir;
-use kayak_engine::join::JoinClient;
+use kayak_core::render::assets::{Assets, CLUSTER_FILE, Content};
+use kayak_core::render::invitation::{JoiningNode, MachineSettings};
+use kayak_core::render::reserved::node_address;
+use kayak_engine::operations::join::JoinClient;
+use kayak_engine::store::asset_dir;
 
 use crate::args::RunArgs;
-use crate::configuration::{Configuration, Rendering, read};
+use crate::context::configuration::{Configuration, Rendering, read};
+use crate::context::preflight::require_root;
 use crate::context::{Context, block_on, images};
 use crate::error::CommandError;
-use crate::preflight::require_root;
-use crate::report::Progress;
+use crate::output::Progress;
 use crate::session::Session;
 
 /// Make this machine a node of another machine's cluster

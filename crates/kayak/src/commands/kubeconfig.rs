@@ -5,14 +5,14 @@ use std::net::IpAddr;
 use std::process::ExitCode;
 
 use camino::Utf8PathBuf;
-use kayak_core::kubeconfig::entry::{Entry, EntryError};
-use kayak_core::ports::API_PORT;
-use kayak_engine::keystore::server_names;
+use kayak_core::base::ports::API_PORT;
+use kayak_core::render::kubeconfig::entry::{Entry, EntryError};
+use kayak_engine::store::keystore::server_names;
 use serde_json::json;
 
 use crate::context::Context;
 use crate::error::CommandError;
-use crate::report::{self, Output};
+use crate::output::{self, Output};
 
 /// Add the cluster to your kubeconfig, or create a kubeconfig for another user
 ///
@@ -67,8 +67,8 @@ pub fn run(cx: &Context, args: &KubeconfigArgs) -> Result<ExitCode, CommandError
     let path = cx.kubeconfig(&cluster)?;
     if args.path {
         match cx.output {
-            Output::Text => report::data(path.as_str()),
-            Output::Json => report::json(&json!({ "path": path }))?,
+            Output::Text => output::data(path.as_str()),
+            Output::Json => output::json(&json!({ "path": path }))?,
         }
         return Ok(ExitCode::SUCCESS);
     }
@@ -80,7 +80,7 @@ pub fn run(cx: &Context, args: &KubeconfigArgs) -> Result<ExitCode, CommandError
         None => entry,
     };
     if args.server.is_none() && cx.machines().is_some() && cx.output == Output::Text {
-        report::note(
+        output::note(
             "only the cluster's machines reach this address; on others, use `--server 127.0.0.1` and `kayak forward`",
         );
     }
@@ -101,8 +101,8 @@ fn entry_name(cluster: &str) -> String {
 
 fn print(cx: &Context, entry: &Entry) -> Result<(), CommandError> {
     match cx.output {
-        Output::Text => report::data(entry.to_kubeconfig().expose()),
-        Output::Json => report::json(&json!({ "kubeconfig": entry.to_kubeconfig().expose() }))?,
+        Output::Text => output::data(entry.to_kubeconfig().expose()),
+        Output::Json => output::json(&json!({ "kubeconfig": entry.to_kubeconfig().expose() }))?,
     }
     Ok(())
 }

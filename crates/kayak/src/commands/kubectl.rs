@@ -1,9 +1,9 @@
 use std::process::ExitCode;
 
-use crate::context::Context;
+use crate::context::kubectl::{self, KubectlError};
+use crate::context::{Context, disks};
 use crate::error::CommandError;
-use crate::kubectl::{self, KubectlError};
-use crate::{disks, report};
+use crate::output;
 
 /// Run the bundle's kubectl as the cluster's administrator
 #[derive(clap::Args)]
@@ -27,7 +27,7 @@ pub fn run(cx: &Context, args: &KubectlArgs) -> Result<ExitCode, CommandError> {
     // kubectl replaces this process, and only says that the API does not answer. Other machines would be too slow to ask.
     if cx.machines().is_none() {
         for full in disks::full(cx) {
-            report::note(&format!("warning: {full}"));
+            output::note(&format!("warning: {full}"));
         }
     }
     Ok(cx.hand_over(kubectl::command(cx, &name, &args.arguments)?).map_err(KubectlError::Run)?)

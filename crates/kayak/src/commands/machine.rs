@@ -5,17 +5,17 @@ use std::sync::{Mutex, PoisonError};
 
 use camino::Utf8PathBuf;
 use futures::future::try_join_all;
-use kayak_core::shutdown::StopMode;
-use kayak_engine::dirs::Dirs;
+use kayak_core::node::shutdown::StopMode;
 use kayak_engine::driver::local::{Paths, serve_network_daemon};
 use kayak_engine::driver::machines::{Host, Server};
 use kayak_engine::driver::{Cause, Driver as _, NodeId};
+use kayak_engine::host::dirs::Dirs;
 
 use super::{node, stop};
-use crate::boot::{self, Unit, remove_units};
+use crate::context::lock::Lock;
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::lock::Lock;
+use crate::host::boot::{self, Unit, remove_units};
 
 #[derive(clap::Subcommand)]
 pub enum MachineCommand {

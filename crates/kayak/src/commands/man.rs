@@ -3,8 +3,9 @@ use std::process::ExitCode;
 use camino::Utf8PathBuf;
 use clap_mangen::Man;
 
+use crate::commands::help;
 use crate::error::CommandError;
-use crate::{help, report};
+use crate::output;
 
 /// Print the manual page, or write the pages of all commands to a directory
 #[derive(clap::Args)]
@@ -22,7 +23,7 @@ pub fn run(args: &ManArgs) -> Result<ExitCode, CommandError> {
     } else {
         let mut page = Vec::new();
         Man::new(help::command()).render(&mut page)?;
-        report::data(&String::from_utf8_lossy(&page));
+        output::data(&String::from_utf8_lossy(&page));
     }
     Ok(ExitCode::SUCCESS)
 }

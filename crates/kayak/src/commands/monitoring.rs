@@ -1,14 +1,14 @@
 use std::process::ExitCode;
 
-use kayak_core::monitoring::{ALERTS, ALERTS_FILE, prometheus_config};
-use kayak_core::names::MONITORING_ACCOUNT;
+use kayak_core::base::names::MONITORING_ACCOUNT;
 use kayak_core::object::to_yaml;
-use kayak_engine::asset_dir;
+use kayak_core::render::monitoring::{ALERTS, ALERTS_FILE, prometheus_config};
+use kayak_engine::store::asset_dir;
 use serde_json::json;
 
 use crate::context::Context;
 use crate::error::CommandError;
-use crate::report::{self, Output};
+use crate::output::{self, Output};
 
 /// Print the scrape configuration and alert rules for a Prometheus in the cluster
 ///
@@ -41,8 +41,8 @@ pub fn run(cx: &Context, args: &MonitoringArgs) -> Result<ExitCode, CommandError
     });
     let chosen = args.file.as_ref().map_or(&map, |file| &map["data"][file]);
     match cx.output {
-        Output::Json => report::json(chosen)?,
-        Output::Text => report::data(&chosen.as_str().map_or_else(|| to_yaml(chosen), str::to_owned)),
+        Output::Json => output::json(chosen)?,
+        Output::Text => output::data(&chosen.as_str().map_or_else(|| to_yaml(chosen), str::to_owned)),
     }
     Ok(ExitCode::SUCCESS)
 }

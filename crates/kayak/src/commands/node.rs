@@ -11,7 +11,7 @@ use tokio::io::AsyncRead;
 
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use kayak_core::paths::{BINARY, LOG_DIR};
+use kayak_core::base::paths::{BINARY, LOG_DIR};
 
 #[derive(clap::Subcommand)]
 pub enum NodeCommand {

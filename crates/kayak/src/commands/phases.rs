@@ -5,7 +5,7 @@ use serde_json::json;
 
 use crate::context::Context;
 use crate::error::CommandError;
-use crate::report::{self, Output};
+use crate::output::{self, Output};
 
 pub fn run(cx: &Context) -> Result<ExitCode, CommandError> {
     match cx.output {
@@ -13,13 +13,13 @@ pub fn run(cx: &Context) -> Result<ExitCode, CommandError> {
             let phases = PhaseId::ALL.iter().map(|phase| {
                 json!({ "phase": phase, "title": phase.title(), "why": phase.why(), "byHand": phase.by_hand() })
             });
-            report::json(&phases.collect::<Vec<_>>())?;
+            output::json(&phases.collect::<Vec<_>>())?;
         }
         Output::Text => {
             for phase in PhaseId::ALL {
-                report::data(&format!("{phase}: {}\n  {}", phase.title(), phase.why()));
+                output::data(&format!("{phase}: {}\n  {}", phase.title(), phase.why()));
                 for command in phase.by_hand() {
-                    report::data(&format!("    {command}"));
+                    output::data(&format!("    {command}"));
                 }
             }
         }

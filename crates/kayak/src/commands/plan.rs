@@ -5,7 +5,7 @@ use camino::Utf8PathBuf;
 use crate::args::{ConfigArgs, NamedArgs};
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::plan::{self, PlanFile};
+use crate::session::plan::{self, PlanFile};
 
 /// Show what `up` would do, and change nothing
 ///

@@ -1,12 +1,12 @@
 use std::process::ExitCode;
 
-use kayak_core::preflight::Severity;
+use kayak_core::health::preflight::Severity;
 
 use crate::args::ConfigArgs;
+use crate::context::preflight::{inspect, text};
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::preflight::{inspect, text};
-use crate::report::{self, Output};
+use crate::output::{self, Output};
 
 /// Check whether a cluster can run on this machine; changes nothing
 ///
@@ -22,9 +22,9 @@ pub struct PreflightArgs {
 pub fn run(cx: &Context, args: &PreflightArgs) -> Result<ExitCode, CommandError> {
     let found = inspect(cx, &block_on(async { args.config.load(cx).await?.resolve(cx).await })?)?;
     match cx.output {
-        Output::Json => report::json(&found)?,
-        Output::Text if found.is_empty() => report::note("no problems found"),
-        Output::Text => found.iter().for_each(|finding| report::data(&text(finding))),
+        Output::Json => output::json(&found)?,
+        Output::Text if found.is_empty() => output::note("no problems found"),
+        Output::Text => found.iter().for_each(|finding| output::data(&text(finding))),
     }
     let bad = found.iter().any(|finding| finding.severity == Severity::Error);
     Ok(if bad { ExitCode::FAILURE } else { ExitCode::SUCCESS })

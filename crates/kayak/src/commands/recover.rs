@@ -5,23 +5,23 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use kayak_core::assets::{Assets, CLUSTER_FILE, Content};
+use kayak_core::base::ports::ETCD_PEER_PORT;
 use kayak_core::plan::{ContainerState, DataSeen, EtcdData, Named, NotLost, Recover, survivor};
-use kayak_core::ports::ETCD_PEER_PORT;
-use kayak_engine::cluster::ClusterHandle;
+use kayak_core::render::assets::{Assets, CLUSTER_FILE, Content};
+use kayak_engine::cluster::{ClusterHandle, members};
 use kayak_engine::driver::NodeId;
-use kayak_engine::reconcile::decide;
-use kayak_engine::{asset_dir, members, remote};
+use kayak_engine::reconcile::{decide, remote};
+use kayak_engine::store::asset_dir;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::args::RunArgs;
-use crate::configuration::Rendering;
+use crate::context::configuration::Rendering;
+use crate::context::joined::JoinedController;
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::joined::JoinedController;
-use crate::plan::print;
-use crate::report::{self, Output};
+use crate::output::{self, Output};
+use crate::session::plan::print;
 use crate::session::{Session, confirm, require_own};
 
 /// Find out what is wrong with the cluster, and repair it
@@ -94,7 +94,7 @@ impl RecoverArgs {
         cluster: &ClusterHandle,
         former: &[String],
     ) -> Result<Option<EtcdData>, CommandError> {
-        let mut controllers = kayak_engine::recover::controllers(cluster).await?;
+        let mut controllers = kayak_engine::cluster::recover::controllers(cluster).await?;
         let lost = former.iter().filter(|node| self.lost.contains(node));
         controllers.extend(lost.map(|node| DataSeen {
             node: node.clone(),
@@ -190,13 +190,13 @@ pub fn run(cx: &Context, args: &RecoverArgs) -> Result<ExitCode, CommandError> {
         let code = session.bring_up(rendering, &named, None)?;
         block_on(forget_remote(cx, &name, &args.lost, &former))?;
         if args.etcd_data.is_some() && args.run.until.is_none() {
-            block_on(async { crate::volumes::create_missing(&cx.open(&name).await?).await })?;
+            block_on(async { crate::session::volumes::create_missing(&cx.open(&name).await?).await })?;
         }
         return Ok(code);
     }
     if session.reconcile(rendering, &named, None)? && cx.output == Output::Text {
-        report::note("the temporary control plane runs, and stays, also when its node is restarted");
-        report::hint("`kayak up` pivots again, and removes it");
+        output::note("the temporary control plane runs, and stays, also when its node is restarted");
+        output::hint("`kayak up` pivots again, and removes it");
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -217,7 +217,7 @@ async fn forget_remote(
     };
     for node in lost.iter().filter(|node| !is_own(node)) {
         remote::remove_lost(&cluster, node).await?;
-        report::note(&format!(
+        output::note(&format!(
             "node `{node}` is removed; `kayak down` on its machine removes the rest, if it ever returns"
         ));
     }

@@ -1,13 +1,13 @@
 use std::process::ExitCode;
 
 use camino::Utf8PathBuf;
-use kayak_engine::asset_dir;
+use kayak_engine::store::asset_dir;
 use serde_json::json;
 
 use crate::args::ConfigArgs;
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::report::{self, Output};
+use crate::output::{self, Output};
 
 /// Write every asset of a cluster into a directory, and change nothing else
 ///
@@ -35,10 +35,10 @@ pub fn run(cx: &Context, args: &RenderArgs) -> Result<ExitCode, CommandError> {
     let assets = block_on(configuration.render(cx, &args.assets))?.assets;
     asset_dir::write(&args.assets, &assets)?;
     match cx.output {
-        Output::Json => report::json(&json!({ "assets": args.assets, "files": assets.files.len() }))?,
+        Output::Json => output::json(&json!({ "assets": args.assets, "files": assets.files.len() }))?,
         Output::Text => {
-            report::note(&format!("wrote {} files to {}", assets.files.len(), args.assets));
-            report::hint(&format!("edit what you like, then `kayak start --assets {}`", args.assets));
+            output::note(&format!("wrote {} files to {}", assets.files.len(), args.assets));
+            output::hint(&format!("edit what you like, then `kayak start --assets {}`", args.assets));
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -1,31 +1,31 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use kayak_agent::etcd::Members;
-use kayak_agent::volumes::NOT_RESTORED;
-use kayak_core::access;
+use kayak_agent::control_plane::etcd::Members;
+use kayak_agent::node::volumes::NOT_RESTORED;
 use kayak_core::backup::{Changes, Index, Origin};
 use kayak_core::cluster::Cluster;
 use kayak_core::config::Config;
 use kayak_core::pki::Authority;
 use kayak_core::plan::{EtcdData, Named, Recover};
-use kayak_engine::cluster::ClusterHandle;
-use kayak_engine::reconcile::decide;
-use kayak_engine::sandbox::SNAPSHOT;
-use kayak_engine::{asset_dir, keystore, members, remote, status, volumes};
+use kayak_core::render::access;
+use kayak_engine::cluster::{ClusterHandle, members, volumes};
+use kayak_engine::health::status;
+use kayak_engine::operations::sandbox::SNAPSHOT;
+use kayak_engine::reconcile::{decide, remote};
+use kayak_engine::store::{asset_dir, keystore};
 use serde_json::json;
 use time::OffsetDateTime;
 
 use crate::args::{ConfigArgs, RunArgs, StopArgs};
-use crate::backup::{Opened, SourceArgs};
-use crate::configuration::{Configuration, Rendering};
-use crate::context::{Context, block_on};
+use crate::context::configuration::{Configuration, Rendering};
+use crate::context::preflight::require_root;
+use crate::context::{Context, block_on, etcd};
 use crate::error::CommandError;
-use crate::etcd;
-use crate::preflight::require_root;
-use crate::report::{self, Output, Progress};
+use crate::output::status::time_and_age;
+use crate::output::{self, Output, Progress};
+use crate::session::backup::{Opened, SourceArgs};
 use crate::session::{Session, confirm, require_own};
-use crate::status_text::time_and_age;
 
 /// How many objects of each kind of change are listed.
 const LISTED: usize = 20;
@@ -101,7 +101,7 @@ pub fn run(cx: &Context, args: &RestoreArgs) -> Result<ExitCode, CommandError> {
             keep_present(cx, name, &members).await?;
         }
         for node in joined {
-            report::note(&format!("`{node}` leaves etcd, and returns if it is a controller in the backup"));
+            output::note(&format!("`{node}` leaves etcd, and returns if it is a controller in the backup"));
             let demoted = remote::demote(&cluster, &node, args.run.timeout()).await;
             demoted.map_err(|error| {
                 CommandError::from(error)
@@ -135,7 +135,7 @@ async fn finish_volumes(cx: &Context, cluster: &Cluster, backup: &Opened) -> Res
             )));
         }
     }
-    crate::volumes::create_missing(&handle).await
+    crate::session::volumes::create_missing(&handle).await
 }
 
 /// Returns the given configuration, else that of the existing cluster, else the backup's.
@@ -181,11 +181,11 @@ async fn render(
         let mut keys = backup.keys.clone();
         keystore::add_signing_key(&mut keys)?;
         // It runs as root, and anyone who has the public key can write a backup.
-        report::note(&format!("the cluster is created with this configuration:\n{}", configuration.source));
+        output::note(&format!("the cluster is created with this configuration:\n{}", configuration.source));
         return configuration.render_with(cx, keys).await;
     }
     if own.pairs.get(Authority::Kubernetes.id()) != backup.keys.pairs.get(Authority::Kubernetes.id()) {
-        report::note(
+        output::note(
             "the backup has another CA: it is from before `kayak certs rotate-ca`, or of another cluster",
         );
     }
@@ -206,7 +206,7 @@ fn named(cluster: &Cluster, backup: &Opened) -> Named {
     for (from, archive) in &backup.volumes {
         let to = successor(cluster, from);
         if to != from {
-            report::note(&format!(
+            output::note(&format!(
                 "the volumes of `{from}` go to `{to}`; of two directories with one name, one goes to `.kayak-before-*`"
             ));
         }
@@ -242,7 +242,7 @@ async fn keep_present(cx: &Context, name: &str, members: &Members) -> Result<(),
         .cluster(name)
         .join(format!("before-restore-{}.db", OffsetDateTime::now_utc().unix_timestamp()));
     members.save_snapshot(path.as_ref()).await?;
-    report::note(&format!(
+    output::note(&format!(
         "the present objects are kept: `kayak recover --etcd-data {path}` returns to them"
     ));
     Ok(())
@@ -258,33 +258,33 @@ fn print_changes(
     let (location, time, volumes) =
         (&backup.location, backup.manifest.time, backup.volumes.keys().collect::<Vec<_>>());
     if cx.output == Output::Json {
-        return Ok(report::json(
+        return Ok(output::json(
             &json!({ "event": "backup", "location": location, "time": time, "changes": changes, "volumes": volumes }),
         )?);
     }
-    report::data(&format!("`{location}` is of {}, and has {} objects", time_and_age(time), objects.len()));
+    output::data(&format!("`{location}` is of {}, and has {} objects", time_and_age(time), objects.len()));
     match changes {
-        None => report::data("they replace all objects that the cluster may have"),
+        None => output::data("they replace all objects that the cluster may have"),
         Some(Changes { created, reverted, deleted }) => {
             for (sign, what, keys) in [
                 ('+', "come back", created),
                 ('~', "lose later changes", reverted),
                 ('-', "are deleted", deleted),
             ] {
-                report::data(&format!("objects that {what}: {}", keys.len()));
-                keys.iter().take(LISTED).for_each(|key| report::data(&format!("  {sign} {key}")));
+                output::data(&format!("objects that {what}: {}", keys.len()));
+                keys.iter().take(LISTED).for_each(|key| output::data(&format!("  {sign} {key}")));
                 if keys.len() > LISTED {
-                    report::data("  … (`--output json` lists all)");
+                    output::data("  … (`--output json` lists all)");
                 }
             }
         }
     }
     if volumes.is_empty() {
-        report::data("no volumes are restored; backups that have them are named `…_volumes.age`");
-        report::data("claims keep their present volumes, and get empty ones where those are gone");
+        output::data("no volumes are restored; backups that have them are named `…_volumes.age`");
+        output::data("claims keep their present volumes, and get empty ones where those are gone");
     }
     for node in volumes {
-        report::data(&format!("the volumes of `{node}` are replaced"));
+        output::data(&format!("the volumes of `{node}` are replaced"));
     }
     Ok(())
 }

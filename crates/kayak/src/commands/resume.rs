@@ -2,23 +2,25 @@ use std::net::IpAddr;
 use std::process::ExitCode;
 
 use futures::future::try_join_all;
-use kayak_core::assets::{Assets, Content};
+use kayak_core::base::names::CONTROLLERS_CONFIG_MAP;
+use kayak_core::base::paths::{ACTING_FILE, INVITATION_FILE, KUBELET_PKI};
+use kayak_core::base::ports::API_PORT;
 use kayak_core::cluster::{Cluster, Moved};
-use kayak_core::join::{Invitation, node_name};
-use kayak_core::names::CONTROLLERS_CONFIG_MAP;
-use kayak_core::paths::{ACTING_FILE, INVITATION_FILE, KUBELET_PKI};
+use kayak_core::join::node_name;
 use kayak_core::plan::{ContainerState, Named};
-use kayak_core::ports::API_PORT;
+use kayak_core::render::assets::{Assets, Content};
+use kayak_core::render::invitation::Invitation;
+use kayak_engine::cluster::members;
 use kayak_engine::driver::{NodeId, reachable_nodes};
-use kayak_engine::join::tokens::ca_hash;
-use kayak_engine::{keystore, members};
+use kayak_engine::operations::join::ca_hash;
+use kayak_engine::store::keystore;
 use time::OffsetDateTime;
 
 use crate::args::RunArgs;
-use crate::configuration::{Configuration, Rendering};
+use crate::context::configuration::{Configuration, Rendering};
+use crate::context::joined::JoinedController;
 use crate::context::{Context, block_on, images};
 use crate::error::CommandError;
-use crate::joined::JoinedController;
 use crate::session::{Session, apply, bring_up_kept};
 
 /// Start a stopped cluster again, as it was last brought up; a running one is left alone

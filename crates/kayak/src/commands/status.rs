@@ -3,14 +3,14 @@ use std::process::ExitCode;
 use camino::Utf8Path;
 use futures::StreamExt as _;
 use kayak_engine::cluster::ClusterHandle;
-use kayak_engine::diagnose::fixes;
-use kayak_engine::dirs::STATE;
-use kayak_engine::status::{self, Report};
+use kayak_engine::health::diagnose::fixes;
+use kayak_engine::health::status::{self, Report};
+use kayak_engine::host::dirs::STATE;
 
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::report::{self, Output, Screen};
-use crate::status_text::{details, metrics, overview};
+use crate::output::status::{details, metrics, overview};
+use crate::output::{self, Output, Screen};
 
 /// Show the health of the cluster: problems, nodes, etcd, disks and Services
 ///
@@ -45,13 +45,13 @@ pub fn run(cx: &Context, args: &StatusArgs, is_verbose: bool) -> Result<ExitCode
         cx.require_access()?;
     }
     if !exists && cx.output == Output::Json {
-        report::json(&serde_json::json!({ "cluster": null, "healthy": false, "well": false }))?;
+        output::json(&serde_json::json!({ "cluster": null, "healthy": false, "well": false }))?;
     }
     let name = cx.cluster_name()?;
     block_on(async {
         let cluster = cx.open(&name).await?;
         if args.metrics {
-            report::all(&metrics(&status::report(&cluster).await?));
+            output::all(&metrics(&status::report(&cluster).await?));
             return Ok(ExitCode::SUCCESS);
         }
         if args.watch { Box::pin(watch(cx, &cluster, lines)).await } else { once(cx, &cluster, lines).await }
@@ -61,11 +61,11 @@ pub fn run(cx: &Context, args: &StatusArgs, is_verbose: bool) -> Result<ExitCode
 async fn once(cx: &Context, cluster: &ClusterHandle, lines: Lines) -> Result<ExitCode, CommandError> {
     let report = status::report(cluster).await?;
     match cx.output {
-        Output::Json => report::json(&report)?,
+        Output::Json => output::json(&report)?,
         Output::Text => {
-            report::all(&lines(&report));
+            output::all(&lines(&report));
             if cluster.assets.cluster.joined.is_none() && !fixes(&report).is_empty() {
-                report::hint("`kayak recover` runs the commands that fix it");
+                output::hint("`kayak recover` runs the commands that fix it");
             }
         }
     }
@@ -78,7 +78,7 @@ async fn watch(cx: &Context, cluster: &ClusterHandle, lines: Lines) -> Result<Ex
     let mut code = ExitCode::SUCCESS;
     while let Some(report) = reports.next().await {
         match cx.output {
-            Output::Json => report::json(&report)?,
+            Output::Json => output::json(&report)?,
             Output::Text => screen.show(lines(&report), &lines(&report.settled())),
         }
         code = exit_code(&report);

@@ -1,15 +1,15 @@
 use std::process::ExitCode;
 
+use kayak_core::node::shutdown::StopMode;
 use kayak_core::plan::ContainerState;
-use kayak_core::shutdown::StopMode;
 use kayak_engine::driver::reachable_nodes;
-use kayak_engine::shutdown;
+use kayak_engine::reconcile::shutdown;
 use serde_json::json;
 
 use crate::args::StopArgs;
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::report::{self, Output, Progress};
+use crate::output::{self, Output, Progress};
 
 pub fn run(cx: &Context, args: &StopArgs) -> Result<ExitCode, CommandError> {
     cx.require_access()?;
@@ -18,11 +18,11 @@ pub fn run(cx: &Context, args: &StopArgs) -> Result<ExitCode, CommandError> {
     let stopped = block_on(stop(cx, &name, args.mode()))?;
     cx.require_all_machines().map_err(|error| error.hint("the nodes of the other machines are stopped"))?;
     match cx.output {
-        Output::Json => report::json(&json!({ "cluster": name, "stopped": stopped }))?,
-        Output::Text if stopped.is_empty() => report::note(&format!("cluster `{name}` was stopped already")),
+        Output::Json => output::json(&json!({ "cluster": name, "stopped": stopped }))?,
+        Output::Text if stopped.is_empty() => output::note(&format!("cluster `{name}` was stopped already")),
         Output::Text => {
-            report::note(&format!("cluster `{name}` is stopped"));
-            report::hint("bring it back with `kayak resume`");
+            output::note(&format!("cluster `{name}` is stopped"));
+            output::hint("bring it back with `kayak resume`");
         }
     }
     Ok(ExitCode::SUCCESS)

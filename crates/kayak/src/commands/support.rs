@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use camino::Utf8PathBuf;
 use kayak_bundle::Catalog;
-use kayak_engine::status;
-use kayak_engine::support::{Archive, Finished, Scrubber, Sources};
+use kayak_engine::health::status;
+use kayak_engine::health::support::{Archive, Finished, Scrubber, Sources};
 use serde_json::json;
 use time::OffsetDateTime;
 
-use crate::atomic_write;
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::invoking_user::InvokingUser;
-use crate::report::{self, Output, Progress};
+use crate::host::atomic_write;
+use crate::host::invoking_user::InvokingUser;
+use crate::output::{self, Output, Progress};
 
 /// For status and plan each.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -68,7 +68,7 @@ async fn collect(
     let parts = [
         ("versions.txt", versions().map_err(|e| e.line())),
         ("status.json", within(Box::pin(of_status(cx, &sources))).await),
-        ("plan.txt", within(Box::pin(crate::plan::describe(cx))).await),
+        ("plan.txt", within(Box::pin(crate::session::plan::describe(cx))).await),
     ];
     for (name, content) in parts {
         archive.put(name, content.map(String::into_bytes))?;
@@ -100,15 +100,15 @@ async fn of_status(cx: &Context, sources: &Sources) -> Result<String, CommandErr
 fn report(cx: &Context, file: &Utf8PathBuf, finished: &Finished) -> Result<(), CommandError> {
     let (files, missing) = (finished.files, &finished.errors);
     match cx.output {
-        Output::Json => report::json(
+        Output::Json => output::json(
             &json!({ "file": file, "bytes": finished.bytes.len(), "files": files, "missing": missing }),
         )?,
         Output::Text => {
-            report::data(file.as_str());
+            output::data(file.as_str());
             let kilobytes = finished.bytes.len() / 1000;
-            report::note(&format!("{files} files, {kilobytes} kB; {} parts are missing", missing.len()));
+            output::note(&format!("{files} files, {kilobytes} kB; {} parts are missing", missing.len()));
             for part in missing {
-                report::note(&format!("  {part}"));
+                output::note(&format!("  {part}"));
             }
         }
     }

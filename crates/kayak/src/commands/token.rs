@@ -2,16 +2,18 @@ use std::process::ExitCode;
 
 use kayak_core::cluster::Cluster;
 use kayak_core::join::{CaHash, join_line, secret_id};
-use kayak_engine::join::tokens::{self, Listed};
-use kayak_engine::{api, asset_dir};
+use kayak_engine::api;
+use kayak_engine::cluster::tokens::{self, Listed};
+use kayak_engine::operations::join::ca_hash;
+use kayak_engine::store::asset_dir;
 use serde_json::json;
 use time::OffsetDateTime;
 
 use crate::args::lifetime;
-use crate::configuration::read;
+use crate::context::configuration::read;
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::report::{self, Output};
+use crate::output::{self, Output};
 use crate::session::running_cluster;
 
 #[derive(clap::Subcommand)]
@@ -62,8 +64,8 @@ fn create(cx: &Context, cluster: &Cluster, admin: &str, args: &CreateArgs) -> Re
         .hint("set `join: true` in it, and run `kayak up`; no token was created"));
     }
     let ca = read(&cx.admin_assets(cluster.name())?.join("tls/ca.crt"))?;
-    let pin: CaHash = tokens::ca_hash(&ca)
-        .ok_or_else(|| CommandError::failed("the cluster's CA certificate is invalid"))?;
+    let pin: CaHash =
+        ca_hash(&ca).ok_or_else(|| CommandError::failed("the cluster's CA certificate is invalid"))?;
     let (token, until) = block_on(async {
         let client = api::client(admin).await?;
         Ok(tokens::create(&client, args.ttl, args.controller).await?)
@@ -72,17 +74,17 @@ fn create(cx: &Context, cluster: &Cluster, admin: &str, args: &CreateArgs) -> Re
     let address = url.trim_start_matches("https://");
     let line = join_line(address, &token, &pin, args.controller);
     if cx.output == Output::Json {
-        report::json(&json!({
+        output::json(&json!({
             "id": token.id(), "token": token.expose().expose(), "until": until, "controller": args.controller,
             "caHash": pin.to_string(), "address": address, "join": line.expose(),
         }))?;
         return Ok(ExitCode::SUCCESS);
     }
-    report::data(line.expose());
-    report::note(&format!(
+    output::data(line.expose());
+    output::note(&format!(
         "run this on any machine that reaches {address}, until {until}; the token is not shown again"
     ));
-    report::hint(&format!("`kayak token revoke {}` revokes the token", token.id()));
+    output::hint(&format!("`kayak token revoke {}` revokes the token", token.id()));
     Ok(ExitCode::SUCCESS)
 }
 
@@ -92,11 +94,11 @@ fn list(cx: &Context, admin: &str) -> Result<ExitCode, CommandError> {
         Ok(tokens::list(&client, OffsetDateTime::now_utc()).await?)
     })?;
     if cx.output == Output::Json {
-        report::json(&listed)?;
+        output::json(&listed)?;
         return Ok(ExitCode::SUCCESS);
     }
     if listed.is_empty() {
-        report::note("there are no tokens");
+        output::note("there are no tokens");
         return Ok(ExitCode::SUCCESS);
     }
     let row = |token: Listed| {
@@ -109,7 +111,7 @@ fn list(cx: &Context, admin: &str) -> Result<ExitCode, CommandError> {
         let until = if token.expired { format!("{until} (expired)") } else { until };
         [token.id, purpose.into(), until]
     };
-    report::table(["TOKEN", "FOR", "EXPIRES"], listed.into_iter().map(row));
+    output::table(["TOKEN", "FOR", "EXPIRES"], listed.into_iter().map(row));
     Ok(ExitCode::SUCCESS)
 }
 
@@ -126,6 +128,6 @@ fn revoke(cx: &Context, admin: &str, args: &RevokeArgs) -> Result<ExitCode, Comm
         );
     }
     let message = format!("revoked token `{id}`; machines that joined with it stay");
-    report::result(cx.output, &json!({ "revoked": id }), &message)?;
+    output::result(cx.output, &json!({ "revoked": id }), &message)?;
     Ok(ExitCode::SUCCESS)
 }

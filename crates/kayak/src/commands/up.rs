@@ -5,7 +5,7 @@ use camino::Utf8PathBuf;
 use crate::args::{ConfigArgs, NamedArgs, RunArgs};
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::plan::PlanFile;
+use crate::session::plan::PlanFile;
 use crate::session::{apply, confirm};
 
 /// Bring the cluster up; running it again changes nothing
@@ -44,7 +44,7 @@ pub fn run(cx: &Context, args: &UpArgs) -> Result<ExitCode, CommandError> {
         let is_removed = |node: &String| {
             named.remove.iter().any(|name| name.eq_ignore_ascii_case(&format!("node/{node}")))
         };
-        crate::volumes::print_deleted(cx, &configuration.config.name, is_removed);
+        crate::session::volumes::print_deleted(cx, &configuration.config.name, is_removed);
     }
     confirm(args.yes || list.is_empty(), &format!("Delete {list}?"))?;
     apply(cx, &configuration, named, recorded.as_ref().map(|plan| &plan.decision), &args.run)

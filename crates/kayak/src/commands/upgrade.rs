@@ -6,19 +6,18 @@ mod undo;
 use std::process::ExitCode;
 
 use kayak_bundle::Catalog;
-use kayak_core::names::CONTAINERD;
+use kayak_core::base::names::CONTAINERD;
+use kayak_core::health::preflight::{Finding, Severity};
+use kayak_core::operations::upgrade::{Change, UNHEALTHY, Upgrade};
 use kayak_core::plan::Named;
-use kayak_core::preflight::{Finding, Severity};
-use kayak_core::upgrade::{Change, UNHEALTHY, Upgrade};
-use kayak_engine::upgrade::observe;
+use kayak_engine::operations::upgrade::observe;
 
 use self::previous::Previous;
 use crate::args::{ConfigArgs, RunArgs};
-use crate::configuration::Configuration;
-use crate::context::{Context, block_on};
+use crate::context::configuration::Configuration;
+use crate::context::{Context, block_on, preflight};
 use crate::error::CommandError;
-use crate::preflight;
-use crate::report::{self, Output, Progress};
+use crate::output::{self, Output, Progress};
 use crate::session::{Session, require_own};
 
 /// Upgrade the cluster to the versions of this kayak
@@ -76,8 +75,8 @@ pub fn run(cx: &Context, args: &UpgradeArgs) -> Result<ExitCode, CommandError> {
 fn plan(cx: &Context, config: &ConfigArgs) -> Result<ExitCode, CommandError> {
     let upgrade = judge(cx, &block_on(config.load(cx))?)?;
     match cx.output {
-        Output::Json => report::json(&upgrade)?,
-        Output::Text => report::data(&text::of(&upgrade)),
+        Output::Json => output::json(&upgrade)?,
+        Output::Text => output::data(&text::of(&upgrade)),
     }
     let refused = upgrade.findings.iter().any(|finding| finding.severity == Severity::Error);
     Ok(if refused { ExitCode::FAILURE } else { ExitCode::SUCCESS })
@@ -96,7 +95,7 @@ fn upgrade(cx: &Context, args: &UpgradeArgs) -> Result<ExitCode, CommandError> {
         let upgrade = judge(cx, &configuration)?;
         refuse(cx, &upgrade.findings, &args.run.ignore_preflight, continues)?;
         if cx.output == Output::Text {
-            report::note(&text::versions(&upgrade));
+            output::note(&text::versions(&upgrade));
         }
         upgrade.components.iter().any(Change::is_needed) || !upgrade.plan.is_empty()
     };
@@ -127,7 +126,7 @@ fn judge(cx: &Context, configuration: &Configuration) -> Result<Upgrade, Command
     let containerd = containerd.map(|component| component.version.to_string()).unwrap_or_default();
     block_on(async {
         let running = observe(&cx.open(name).await?).await?;
-        let (cluster, decision) = crate::plan::make(cx, configuration, &Named::default()).await?;
+        let (cluster, decision) = crate::session::plan::make(cx, configuration, &Named::default()).await?;
         Ok(Upgrade::new(&cluster.assets.cluster, &containerd, &running, decision.plan))
     })
 }
@@ -143,7 +142,7 @@ fn refuse(cx: &Context, found: &[Finding], ignored: &[String], continues: bool) 
     let (refused, others): (Vec<_>, Vec<_>) = found.iter().partition(is_refused);
     if cx.output == Output::Text {
         for finding in others {
-            report::note(&preflight::text(finding));
+            output::note(&preflight::text(finding));
         }
     }
     if refused.is_empty() {
@@ -156,7 +155,7 @@ fn refuse(cx: &Context, found: &[Finding], ignored: &[String], continues: bool) 
 
 #[cfg(test)]
 mod tests {
-    use kayak_core::format::AGENT;
+    use kayak_core::base::format::AGENT;
 
     use super::*;
 

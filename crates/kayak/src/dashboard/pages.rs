@@ -5,13 +5,13 @@ use std::cell::RefCell;
 use futures::future::join_all;
 use kayak_core::config::is_dns_label;
 use kayak_core::object::list;
-use kayak_engine::status::Report;
+use kayak_engine::health::status::Report;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::charts::{Chart, History};
 use super::viewer::{Viewer, path};
-use crate::status_text::{self, megabytes, yes_or_no};
+use crate::output::status::{self, megabytes, yes_or_no};
 
 const CORE: &str = "api/v1";
 const ROWS: usize = 500;
@@ -114,7 +114,7 @@ pub(super) async fn cluster(
             let plain = |line: &String| anstream::adapter::strip_str(line).to_string();
             let title = if report.healthy { "The cluster is healthy" } else { "The cluster is unhealthy" };
             Section {
-                problems: status_text::problems(report).iter().map(plain).collect(),
+                problems: status::problems(report).iter().map(plain).collect(),
                 ..Section::new(title, "")
             }
         }
@@ -142,7 +142,7 @@ fn etcd(report: &Report) -> Section {
         Row { cells, pod: None, is_bad: member.healthy != Some(true) }
     });
     let columns = ["Member", "Healthy", "Leader", "Size"].map(str::to_owned).into();
-    Section { columns, rows: rows.collect(), ..Section::new("etcd", status_text::last_backup(&report.etcd)) }
+    Section { columns, rows: rows.collect(), ..Section::new("etcd", status::last_backup(&report.etcd)) }
 }
 
 pub(super) async fn workloads(viewer: &Viewer, query: &Query) -> Vec<Section> {

@@ -7,7 +7,7 @@ use futures::AsyncReadExt as _;
 use hyper::Request;
 use hyper::header::ACCEPT;
 use hyper::http::request::Builder;
-use kayak_core::chain::chain;
+use kayak_core::base::chain::chain;
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(3);

@@ -1,6 +1,6 @@
 //! Hints for errors about image archives.
 
-use kayak_engine::images::Unusable;
+use kayak_engine::operations::images::Unusable;
 
 /// Says what to do about images that `load` refuses.
 pub fn remedy(reason: &Unusable) -> String {

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 use camino::Utf8PathBuf;
-use kayak_core::assets::Content;
 use kayak_core::pki::is_root;
-use kayak_engine::{asset_dir, keystore};
+use kayak_core::render::assets::Content;
+use kayak_engine::store::{asset_dir, keystore};
 use time::{Duration, OffsetDateTime};
 
 use crate::cluster::{Cluster, empty_directory, eventually, expect, show, succeed};

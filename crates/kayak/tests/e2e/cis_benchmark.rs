@@ -16,7 +16,7 @@ pub fn cis_benchmark_reports_no_unexplained_failure(cluster: &Cluster) {
     assert!(passed >= 85, "only {passed} pass: {report}");
     let failed =
         checks.iter().filter(|check| check["result"] == "fail").filter_map(|check| check["id"].as_str());
-    let accepted = kayak_core::cis::ACCEPTED.iter().flat_map(|accepted| accepted.checks).copied();
+    let accepted = kayak_core::health::cis::ACCEPTED.iter().flat_map(|accepted| accepted.checks).copied();
     assert_eq!(
         failed.collect::<BTreeSet<_>>(),
         accepted.collect(),

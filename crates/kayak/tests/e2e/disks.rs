@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use kayak_core::paths::DISK_RESERVE;
+use kayak_core::base::paths::DISK_RESERVE;
 use rustix::process::{Signal, kill_process};
 
 use crate::backup::Vault;

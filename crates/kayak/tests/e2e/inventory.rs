@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 use std::sync::OnceLock;
 
-use kayak_engine::dirs::Dirs;
+use kayak_engine::host::dirs::Dirs;
 
 use crate::cluster::{Cluster, expect, scratch, succeed};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use kayak_engine::dirs::RUN;
+use kayak_engine::host::dirs::RUN;
 
 use crate::cluster::{guest_state, kayak, state, succeed};
 use crate::inventory;

@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use kayak_engine::dirs::Dirs;
+use kayak_engine::host::dirs::Dirs;
 use serde_json::{Value, json};
 
 use crate::cluster::{eventually, scratch, show, succeed};

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use kayak_bundle::Bundle;
-use kayak_engine::dirs::Dirs;
+use kayak_engine::host::dirs::Dirs;
 
 use crate::cluster::{Cluster, FIRST, empty_directory, succeed};
 use crate::netns::Netns;

@@ -1,7 +1,7 @@
 //! A node and its agent: units, listeners, images, and the kubelet's serving certificate.
 
 use kayak_core::node::UnitStatus;
-use kayak_core::sockets::{Owner, Protocol, SocketRow};
+use kayak_core::node::sockets::{Owner, Protocol, SocketRow};
 use rustix::process::Signal;
 
 use crate::certificate_requests::{ambiguous, manifest, request};

@@ -3,16 +3,14 @@
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use kayak_core::paths::CONTAINERD_DATABASES;
+use kayak_core::base::paths::CONTAINERD_DATABASES;
 use serde_json::Value;
 
-use crate::checkpoints;
 use crate::cluster::{Cluster, FIRST, Running, eventually};
 use crate::control_plane::API_SERVER;
-use crate::image;
 use crate::measure::assert_within;
 use crate::repairs::{UNDO, assert_new_pods_run, repair_by_status};
-use crate::web;
+use crate::{checkpoints, image, web};
 
 /// Starts all nodes as a boot does, and waits until every pod runs and `check` succeeds. Returns how long that took.
 pub fn resume(cluster: &Cluster, since: &str, check: impl Fn() -> Result<(), String>) -> Duration {

@@ -3,9 +3,9 @@
 use std::process::Command;
 
 use camino::Utf8PathBuf;
-use kayak_engine::dirs::{Dirs, RUN};
 use kayak_engine::driver::local::{Local, Paths};
 use kayak_engine::driver::{Driver as _, NodeId};
+use kayak_engine::host::dirs::{Dirs, RUN};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
 use crate::cluster::{Cluster, eventually, succeed};

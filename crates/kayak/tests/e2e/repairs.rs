@@ -3,14 +3,13 @@
 
 use std::time::{Duration, Instant};
 
-use kayak_core::checkpoint::is_checkpoint;
+use kayak_core::node::checkpoint::is_checkpoint;
 
-use crate::checkpoints;
 use crate::cluster::{Cluster, FIRST, eventually, show};
 use crate::control_plane::API_SERVER;
 use crate::measure::{assert_within, record};
 use crate::status::wait_until_healthy;
-use crate::web;
+use crate::{checkpoints, web};
 
 const MANAGER: &str = "deployment/kube-controller-manager";
 const SCHEDULER: &str = "deployment/kube-scheduler";

@@ -6,7 +6,7 @@ use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use kayak_core::paths::DISK_RESERVE;
+use kayak_core::base::paths::DISK_RESERVE;
 use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::Violation;
-use crate::names::KUBE_APISERVER;
+use crate::base::names::KUBE_APISERVER;
+use crate::base::version::minor;
 use crate::plan::{ApiSeen, Check, Fact, Observed, Plan, Step};
-use crate::version::minor;
 
 fn is_of_etcd(path: &str) -> bool {
     path.ends_with("/manifests/etcd.yaml") || path.contains("/static/etcd/")

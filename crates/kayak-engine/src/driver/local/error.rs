@@ -1,7 +1,7 @@
 use std::io;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use kayak_core::format::FormatError;
+use kayak_core::base::format::FormatError;
 
 use super::command::CommandError;
 

@@ -3,8 +3,8 @@
 
 use camino::Utf8Path;
 use kayak_bundle::Bundle;
-use kayak_core::chain::chain;
-use kayak_core::format;
+use kayak_core::base::chain::chain;
+use kayak_core::base::format;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

@@ -10,7 +10,9 @@ use std::path::Path;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use fs_err as fs;
-use kayak_core::paths::{BINARY, BINARY_DIR, PACKAGES_ROOT, PROGRAM_DIRS, USUAL_CNI_CONFIG_DIR, VOLUMES_DIR};
+use kayak_core::base::paths::{
+    BINARY, BINARY_DIR, PACKAGES_ROOT, PROGRAM_DIRS, USUAL_CNI_CONFIG_DIR, VOLUMES_DIR,
+};
 use rustix::io::Errno;
 
 use super::disk;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use camino::Utf8PathBuf;
 use fs_err::OpenOptions;
-use kayak_core::paths::{MACHINE_NETWORK, VOLUMES_DIR};
+use kayak_core::base::paths::{MACHINE_NETWORK, VOLUMES_DIR};
 use kayak_core::plan::ContainerState;
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};

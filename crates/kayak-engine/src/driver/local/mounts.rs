@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt as _;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use kayak_core::paths::{DEVICES_VARIABLE, MACHINE_DEVICES};
+use kayak_core::base::paths::{DEVICES_VARIABLE, MACHINE_DEVICES};
 use serde_json::json;
 
 use super::error::LocalError;

@@ -22,9 +22,9 @@ use std::net::IpAddr;
 
 use camino::Utf8PathBuf;
 use ipnet::IpNet;
-use kayak_core::chain::chain;
-use kayak_core::ports::DNS_RELAY_PORT;
-use kayak_core::services::publish_table;
+use kayak_core::base::chain::chain;
+use kayak_core::base::ports::DNS_RELAY_PORT;
+use kayak_core::node::services::publish_table;
 
 use super::command::{self, CommandError};
 use super::disk;
@@ -398,7 +398,7 @@ mod tests {
         ClusterSpec {
             publish: Vec::new(),
             tunnel: None,
-            exposure: kayak_core::firewall::Exposure::default(),
+            exposure: kayak_core::health::firewall::Exposure::default(),
             dns_relay: None,
             name: "home".into(),
             image: "kayak.local/node:v1".into(),

@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind, PipeWriter};
 use std::os::fd::OwnedFd;
 
 use camino::Utf8Path;
-use kayak_core::paths::{BINARY, PROGRAM_DIRS};
+use kayak_core::base::paths::{BINARY, PROGRAM_DIRS};
 use kayak_core::plan::Update;
 
 use super::lifecycle::NodeRecord;

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use kayak_core::chain::chain;
+use kayak_core::base::chain::chain;
 
 use super::disk;
 use super::error::LocalError;

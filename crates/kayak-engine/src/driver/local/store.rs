@@ -13,7 +13,7 @@ use std::process::Stdio;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_bundle::{ArchiveError, Bundle, Image};
-use kayak_core::paths::CONTAINERD_DATABASES;
+use kayak_core::base::paths::CONTAINERD_DATABASES;
 use rustix::fs::FlockOperation;
 use serde_json::Value;
 

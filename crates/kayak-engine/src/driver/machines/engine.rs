@@ -144,7 +144,7 @@ impl Container<'_> {
         // Before Podman 5.8, its service ignores containers with `unless-stopped`.
         run.arg(if self.is_podman() { "--restart=always" } else { "--restart=unless-stopped" });
         run.args(OPTIONS)
-            .arg(format!("--stop-timeout={}", kayak_core::boot::STOP_SECONDS))
+            .arg(format!("--stop-timeout={}", kayak_core::render::boot::STOP_SECONDS))
             .args(more)
             .args(options);
         run.args(CAPABILITIES.split(' ').map(|capability| format!("--cap-add={capability}")));

@@ -5,10 +5,10 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use kayak_core::chain::chain;
+use kayak_core::base::chain::chain;
+use kayak_core::base::ports::API_PORT;
 use kayak_core::cluster::{Node, Role};
 use kayak_core::config::Config;
-use kayak_core::ports::API_PORT;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::Machines;

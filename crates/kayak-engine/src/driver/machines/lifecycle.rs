@@ -7,7 +7,7 @@ use camino::Utf8PathBuf;
 use futures::future::{join_all, try_join_all};
 use kayak_bundle::Bundle;
 use kayak_core::cluster::{Cluster, Placement};
-use kayak_core::firewall::CONTROLLER_PORTS;
+use kayak_core::health::firewall::CONTROLLER_PORTS;
 use kayak_core::plan::ContainerState;
 
 use super::engine::{self, State};

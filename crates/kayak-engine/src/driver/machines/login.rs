@@ -5,9 +5,9 @@ use std::process::Stdio;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use kayak_core::boot::single_quoted;
 use kayak_core::config::Connect;
 use kayak_core::pki::Secret;
+use kayak_core::render::boot::single_quoted;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, Join};
 use tokio::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command};
 use tokio::time::timeout;
@@ -15,8 +15,8 @@ use tokio::time::timeout;
 use super::engine::Container;
 use super::protocol::printable;
 use super::ssh;
+use crate::api::programs::OWN_DIGEST;
 use crate::driver::Cause;
-use crate::programs::OWN_DIGEST;
 
 const OWN_PROGRAM: &str = "/proc/self/exe";
 /// How long a shell may take to answer if no person is asked, besides the user's own `ConnectTimeout`.

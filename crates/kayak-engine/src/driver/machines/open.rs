@@ -8,19 +8,19 @@ use std::time::Duration;
 use camino::Utf8Path;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use kayak_core::assets::CLUSTER_FILE;
 use kayak_core::cluster::{Placement, place, with_stale};
 use kayak_core::config::{Config, Connect, is_dns_label};
+use kayak_core::render::assets::CLUSTER_FILE;
 
 use super::connection::{Connection, RUNTIME};
 use super::login::{AskPassword, Login};
 use super::protocol::Request;
 use super::record::{REPLICA, Record, Summary};
 use super::{Machine, Machines};
-use crate::dirs::Dirs;
+use crate::driver::local::preflight::interfaces;
 use crate::driver::{Cause, Unreachable};
+use crate::host::dirs::Dirs;
 use crate::host::is_root;
-use crate::preflight::interfaces;
 
 #[derive(Debug, thiserror::Error)]
 pub enum MachinesError {

@@ -2,7 +2,7 @@
 
 use camino::Utf8Path;
 use futures::future::{join_all, try_join_all};
-use kayak_core::chain::chain;
+use kayak_core::base::chain::chain;
 
 use super::open::{Summaries, wait};
 use super::protocol::Request;

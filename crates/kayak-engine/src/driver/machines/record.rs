@@ -1,18 +1,17 @@
 //! Everything that is needed to manage a cluster with `machines`, in one file: configuration, keys, and where the nodes are.
 
 use std::collections::BTreeMap;
-use std::io::Write as _;
 
 use camino::Utf8Path;
-use kayak_core::assets::{CLUSTER_FILE, Content};
+use kayak_core::base::format;
 use kayak_core::cluster::{Cluster, Placement};
-use kayak_core::format;
+use kayak_core::render::assets::{CLUSTER_FILE, Content};
 use kayak_system::durable;
 use serde::{Deserialize, Serialize};
 
-use crate::asset_dir::{self, Write};
 use crate::driver::local::disk;
 use crate::driver::{Base64, Cause};
+use crate::store::asset_dir::{self, Write};
 
 /// A machine's copy, in the cluster's directory.
 pub const REPLICA: &str = "admin.json";

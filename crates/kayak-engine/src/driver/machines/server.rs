@@ -12,7 +12,7 @@ use hyper::body::Bytes;
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use kayak_bundle::{Digest, Incoming};
-use kayak_core::chain::chain;
+use kayak_core::base::chain::chain;
 use kayak_core::plan::ContainerState;
 use serde::Serialize;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
@@ -23,9 +23,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::protocol::{self, CONNECTION_WINDOW, Kind, PING, Request, SILENCE, STREAM_WINDOW};
 use super::record::{REPLICA, Record, Summary};
 use super::upload::CHUNK;
-use crate::dirs::{Dirs, RECEIVED};
 use crate::driver::local::{Local, LocalError, disk};
 use crate::driver::{Base64, Cause, Driver, ExecIo, FileContent, NodeId};
+use crate::host::dirs::{Dirs, RECEIVED};
 
 /// How long another machine may take to answer through a new tunnel.
 const TUNNEL_TIMEOUT: Duration = Duration::from_secs(10);

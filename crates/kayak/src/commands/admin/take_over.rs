@@ -1,19 +1,21 @@
 use std::process::ExitCode;
 
-use kayak_core::assets::Content;
-use kayak_core::join;
-use kayak_core::paths::NODE_CONFIG;
+use kayak_core::base::paths::NODE_CONFIG;
 use kayak_core::plan::Named;
-use kayak_engine::cluster::ClusterHandle;
+use kayak_core::render::assets::Content;
+use kayak_core::render::invitation;
+use kayak_engine::api;
+use kayak_engine::cluster::{ClusterHandle, members};
 use kayak_engine::driver::{FileContent, NodeFile};
-use kayak_engine::{api, asset_dir, members, remote};
+use kayak_engine::reconcile::remote;
+use kayak_engine::store::asset_dir;
 
 use crate::args::RunArgs;
-use crate::configuration::Configuration;
+use crate::context::configuration::Configuration;
+use crate::context::joined::JoinedController;
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::joined::JoinedController;
-use crate::report::{self, Progress};
+use crate::output::{self, Progress};
 use crate::session::{Session, confirm, running_cluster};
 
 /// Manage the cluster on this machine, which joined as a controller, because its first machine is lost
@@ -91,7 +93,7 @@ async fn remove_first_machine(
     let progress = Progress::new(cx.output);
     for node in &nodes {
         remote::remove(cluster, node, args.run.timeout(), &|event| progress.event(&event)).await?;
-        report::note(&format!(
+        output::note(&format!(
             "node `{node}` is removed; its disk has the cluster's keys, so keep or erase it"
         ));
     }
@@ -102,7 +104,7 @@ async fn remove_first_machine(
 /// Makes the node a configured one.
 async fn convert(cx: &Context, cluster: &ClusterHandle) -> Result<(), CommandError> {
     // First, so that no other machine takes the cluster over meanwhile.
-    for object in cluster.objects()?.iter().filter(|object| object.id() == join::invitation_id()) {
+    for object in cluster.objects()?.iter().filter(|object| object.id() == invitation::invitation_id()) {
         api::force_apply(cluster.client(), object).await?;
     }
     // As long as the agent counts as joined, it undoes changes of the node's other files.

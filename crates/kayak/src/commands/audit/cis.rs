@@ -2,13 +2,14 @@
 
 use std::process::ExitCode;
 
-use kayak_core::cis::{ClusterFacts, Row, VERSION, evaluate};
-use kayak_engine::{asset_dir, cis};
+use kayak_core::health::cis::{ClusterFacts, Row, VERSION, evaluate};
+use kayak_engine::health::cis;
+use kayak_engine::store::asset_dir;
 use serde_json::json;
 
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::report::{self, Output};
+use crate::output::{self, Output};
 
 pub fn run(cx: &Context) -> Result<ExitCode, CommandError> {
     let name = cx.cluster_name()?;
@@ -26,13 +27,13 @@ pub fn run(cx: &Context) -> Result<ExitCode, CommandError> {
     let remote = remote_nodes(&facts);
     match cx.output {
         Output::Json => {
-            report::json(&json!({ "benchmark": VERSION, "checks": rows, "nodesNotInspected": remote }))?;
+            output::json(&json!({ "benchmark": VERSION, "checks": rows, "nodesNotInspected": remote }))?;
         }
         Output::Text => {
-            report::data(&format!("CIS Kubernetes Benchmark {VERSION}\n"));
-            report::table(["CHECK", "TITLE", "RESULT", "FOUND"], rows.iter().map(cells));
+            output::data(&format!("CIS Kubernetes Benchmark {VERSION}\n"));
+            output::table(["CHECK", "TITLE", "RESULT", "FOUND"], rows.iter().map(cells));
             if !remote.is_empty() {
-                report::note(&format!("nodes of other machines were not inspected: {}", remote.join(", ")));
+                output::note(&format!("nodes of other machines were not inspected: {}", remote.join(", ")));
             }
         }
     }

@@ -1,20 +1,19 @@
 use camino::{Utf8Path, Utf8PathBuf};
-use kayak_agent::volumes::{pack_command, size_command};
+use kayak_agent::node::volumes::{pack_command, size_command};
 use kayak_backup::{Draft, Kind, Recipients, Writer};
 use kayak_core::backup::Origin;
+use kayak_core::base::paths::VOLUMES_DIR;
 use kayak_core::cluster::Cluster;
-use kayak_core::paths::VOLUMES_DIR;
-use kayak_engine::asset_dir;
 use kayak_engine::driver::{ExecIo, NodeId};
+use kayak_engine::store::asset_dir;
 use tokio::io::AsyncReadExt as _;
 
-use crate::backup::{Backup, PURPOSE, S3Args, VOLUMES, draft_directory, new_passphrase, record};
-use crate::context::{Context, block_on};
+use crate::context::{Context, block_on, disks, etcd};
 use crate::error::CommandError;
-use crate::report::{self, Progress};
+use crate::output::status::megabytes;
+use crate::output::{self, Progress};
+use crate::session::backup::{Backup, PURPOSE, S3Args, VOLUMES, draft_directory, new_passphrase, record};
 use crate::session::{require_own, running_cluster};
-use crate::status_text::megabytes;
-use crate::{disks, etcd};
 
 const BUFFER: usize = 64 << 10;
 
@@ -99,7 +98,7 @@ pub fn run(cx: &Context, args: &CreateArgs) -> Result<(), CommandError> {
         progress.finish();
         let message =
             format!("cluster `{name}` is saved in `{}` ({})", stored.location, megabytes(stored.bytes));
-        report::result(cx.output, &stored, &message)?;
+        output::result(cx.output, &stored, &message)?;
         if let Some(keep) = args.keep {
             store.prune(&backup.name, keep).await?;
         }

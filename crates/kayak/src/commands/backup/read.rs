@@ -4,13 +4,13 @@ use kayak_core::backup::{Origin, count_by_resource};
 use kayak_core::config::{Config, Network};
 use serde_json::json;
 
-use crate::backup::SourceArgs;
-use crate::configuration::Configuration;
 use crate::context::Context;
+use crate::context::configuration::Configuration;
+use crate::context::preflight::require_root;
 use crate::error::CommandError;
-use crate::preflight::require_root;
-use crate::report::{self, Output, Progress};
-use crate::status_text::time_and_age;
+use crate::output::status::time_and_age;
+use crate::output::{self, Output, Progress};
+use crate::session::backup::SourceArgs;
 
 /// Print objects of a backup as YAML; needs no cluster
 #[derive(clap::Args)]
@@ -41,22 +41,22 @@ pub async fn show(cx: &Context, source: &SourceArgs) -> Result<(), CommandError>
     backup.sandbox.remove().await?;
     let volumes: Vec<_> = backup.volumes.into_keys().collect();
     if cx.output == Output::Json {
-        return Ok(report::json(
+        return Ok(output::json(
             &json!({ "location": backup.location, "manifest": backup.manifest, "volumes": volumes, "objects": objects }),
         )?);
     }
-    report::all(&[
+    output::all(&[
         format!("backup:      {}", backup.location),
         format!("made:        {}", time_and_age(backup.manifest.time)),
         format!("cluster:     {} (Kubernetes {})", origin.cluster, origin.kubernetes),
         format!("nodes:       {}", origin.nodes.join(", ")),
         format!("volumes of:  {}\n", if volumes.is_empty() { "no node".into() } else { volumes.join(", ") }),
     ]);
-    report::table(
+    output::table(
         ["RESOURCE", "OBJECTS"],
         objects.into_iter().map(|(name, count)| [name, count.to_string()]),
     );
-    report::data(&format!("\ncluster.yaml:\n{}", origin.configuration.trim_end()));
+    output::data(&format!("\ncluster.yaml:\n{}", origin.configuration.trim_end()));
     Ok(())
 }
 

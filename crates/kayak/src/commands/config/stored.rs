@@ -5,15 +5,15 @@ use std::process::{Command, ExitCode, ExitStatus};
 use camino::Utf8Path;
 use fs_err as fs;
 use kayak_core::plan::Named;
-use kayak_engine::stored::Stored;
+use kayak_engine::cluster::stored::Stored;
 use serde_json::json;
 use similar::TextDiff;
 
 use crate::args::RunArgs;
-use crate::configuration::{Configuration, read, stored};
+use crate::context::configuration::{Configuration, read, stored};
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::report::{self, Output};
+use crate::output::{self, Output};
 use crate::session::Session;
 
 /// Edit the cluster's configuration in your editor, review the plan, and apply it
@@ -38,8 +38,8 @@ enum EditorError {
 pub fn show(cx: &Context) -> Result<ExitCode, CommandError> {
     let Stored { text, place, .. } = found(cx)?;
     match cx.output {
-        Output::Json => report::json(&json!({ "place": place, "text": text }))?,
-        Output::Text => report::data(&text),
+        Output::Json => output::json(&json!({ "place": place, "text": text }))?,
+        Output::Text => output::data(&text),
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -49,9 +49,9 @@ pub fn diff(cx: &Context, file: &Utf8Path) -> Result<ExitCode, CommandError> {
     let Stored { text: old, place, .. } = found(cx)?;
     let diff = unified(&old, &new, &place, file.as_str());
     match cx.output {
-        Output::Json => report::json(&json!({ "place": place, "file": file, "diff": diff }))?,
-        Output::Text if diff.is_empty() => report::note(&format!("{file} is identical to {place}")),
-        Output::Text => report::data(&diff),
+        Output::Json => output::json(&json!({ "place": place, "file": file, "diff": diff }))?,
+        Output::Text if diff.is_empty() => output::note(&format!("{file} is identical to {place}")),
+        Output::Text => output::data(&diff),
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -70,7 +70,7 @@ pub fn edit(cx: &Context, args: &EditArgs) -> Result<ExitCode, CommandError> {
     let edited = read(&path)?;
     if edited == text {
         fs::remove_file(&path)?;
-        report::note("the configuration was not edited");
+        output::note("the configuration was not edited");
         return Ok(ExitCode::SUCCESS);
     }
     let kept = |error: CommandError| error.hint(format!("your edit is saved in {path}; nothing was changed"));
@@ -78,9 +78,9 @@ pub fn edit(cx: &Context, args: &EditArgs) -> Result<ExitCode, CommandError> {
     let configuration = Configuration::parse_given(&cx, edited.clone(), path.as_str()).map_err(kept)?;
     let configuration = Configuration { given: true, ..configuration };
     if !args.yes {
-        report::note(&unified(&text, &edited, "stored", "edited"));
-        block_on(crate::plan::show(&cx, &configuration, &Named::default(), true))?;
-        if !report::confirm("Apply this?") {
+        output::note(&unified(&text, &edited, "stored", "edited"));
+        block_on(crate::session::plan::show(&cx, &configuration, &Named::default(), true))?;
+        if !output::confirm("Apply this?") {
             return Err(kept(CommandError::usage("nothing was applied").hint("in scripts, use `--yes`")));
         }
     }
@@ -106,13 +106,13 @@ fn continues(path: &Utf8Path, stored: &str, yes: bool) -> Result<bool, CommandEr
     if !path.exists() || read(path)? == stored {
         return Ok(false);
     }
-    if !yes && report::confirm(&format!("An earlier edit was not applied: {path}. Continue with it?")) {
+    if !yes && output::confirm(&format!("An earlier edit was not applied: {path}. Continue with it?")) {
         return Ok(true);
     }
     let mut names = (1_u32..).map(|number| path.with_extension(format!("{number}.yaml")));
     let free = names.find(|name| !name.exists()).unwrap_or_else(|| path.with_extension("old.yaml"));
     fs::rename(path, &free)?;
-    report::note(&format!("moved an earlier edit, which was not applied, to {free}"));
+    output::note(&format!("moved an earlier edit, which was not applied, to {free}"));
     Ok(false)
 }
 

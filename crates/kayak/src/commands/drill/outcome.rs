@@ -3,14 +3,14 @@
 use std::time::{Duration, Instant};
 
 use kayak_core::cluster::Cluster;
-use kayak_core::drill::Promised;
-use kayak_core::released;
-use kayak_engine::drill::{Interruption, Measured, Target, Unhealthy};
+use kayak_core::node::released;
+use kayak_core::operations::drill::Promised;
+use kayak_engine::operations::drill::{Interruption, Measured, Target, Unhealthy};
 use serde::Serialize;
 
 use crate::context::Context;
 use crate::error::CommandError;
-use crate::report::{self, Output};
+use crate::output::{self, Output};
 
 /// What happened after a fault, in seconds since then.
 pub struct Timeline {
@@ -139,7 +139,7 @@ fn seconds(seconds: f64) -> String {
 }
 
 pub fn report(unhealthy: &Unhealthy) {
-    report::note(&report::verdict(&unhealthy.what, Some(false), unhealthy.reason.as_deref()));
+    output::note(&output::verdict(&unhealthy.what, Some(false), unhealthy.reason.as_deref()));
 }
 
 /// Prints the outcomes as a table.
@@ -149,20 +149,20 @@ pub fn print(cx: &Context, outcomes: &[Outcome]) {
     }
     let head =
         ["FAULT", "NODE", "WRITES AGAIN", "GAP", "READS AGAIN", "GAP", "WORKS AGAIN", "HEALTHY", "OBJECTS"];
-    report::note("");
-    report::table(head, outcomes.iter().map(Outcome::row));
-    report::note(
+    output::note("");
+    output::table(head, outcomes.iter().map(Outcome::row));
+    output::note(
         "\nTimes count from the fault. AGAIN: without a pause of a second from then on. GAP: the longest time without an \
          answer of any controller.",
     );
     for outcome in outcomes {
-        outcome.late().for_each(|late| report::note(&late));
+        outcome.late().for_each(|late| output::note(&late));
         if outcome.held >= 1.0 {
             let text = format!(
                 "{}: the repair was delayed by {:.0} s, for you to look at the fault",
                 outcome.fault, outcome.held
             );
-            report::note(&text);
+            output::note(&text);
         }
     }
 }

@@ -1,15 +1,14 @@
 use std::path::PathBuf;
 
-use kayak_agent::etcd::{Client, Source};
-use kayak_agent::member::Identity;
-use kayak_core::adopt::ARCHIVE;
-use kayak_engine::keystore::encrypt_again;
-use kayak_engine::pause::without_controllers;
+use kayak_agent::control_plane::etcd::{Client, Source};
+use kayak_agent::entry::member::Identity;
+use kayak_core::operations::adopt::ARCHIVE;
+use kayak_engine::api::pause::without_controllers;
+use kayak_engine::store::keystore::encrypt_again;
 
-use crate::context::{Context, block_on};
+use crate::context::{Context, block_on, etcd};
 use crate::error::CommandError;
-use crate::etcd;
-use crate::report::{self, Progress};
+use crate::output::{self, Progress};
 use crate::session::{confirm, require_own, running_cluster};
 
 /// Import all keys of another etcd, such as the objects of a former cluster
@@ -89,5 +88,5 @@ pub fn run(cx: &Context, args: &AdoptArgs) -> Result<(), CommandError> {
         adopted.imported,
         adopted.archived.len()
     );
-    Ok(report::result(cx.output, &adopted, &message)?)
+    Ok(output::result(cx.output, &adopted, &message)?)
 }

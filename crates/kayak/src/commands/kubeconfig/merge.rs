@@ -7,16 +7,16 @@ use std::io::ErrorKind;
 use std::process::ExitCode;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use kayak_core::kubeconfig::entry::{Entry, EntryError, summarize, with_context, without};
-use kayak_core::kubeconfig::files::{Summary, current_context, place};
+use kayak_core::render::kubeconfig::entry::{Entry, EntryError, summarize, with_context, without};
+use kayak_core::render::kubeconfig::files::{Summary, current_context, place};
 use serde_json::json;
 
 use super::KubeconfigError;
-use crate::atomic_write::{self, FileError};
 use crate::context::Context;
 use crate::error::CommandError;
-use crate::invoking_user::{InvokingUser, Kubeconfigs};
-use crate::report::{self, Output};
+use crate::host::atomic_write::{self, FileError};
+use crate::host::invoking_user::{InvokingUser, Kubeconfigs};
+use crate::output::{self, Output};
 
 pub fn add(cx: &Context, name: &str, entry: &Entry, switch: bool) -> Result<ExitCode, CommandError> {
     let user = InvokingUser::of_process()?;
@@ -48,7 +48,7 @@ pub fn add(cx: &Context, name: &str, entry: &Entry, switch: bool) -> Result<Exit
         }
     };
     let json = json!({ "file": path, "context": name, "current": current });
-    report::result(cx.output, &json, &format!("added `{name}` to `{path}`; {next}"))?;
+    output::result(cx.output, &json, &format!("added `{name}` to `{path}`; {next}"))?;
     hint_at_hidden_files(are_known);
     Ok(ExitCode::SUCCESS)
 }
@@ -75,10 +75,10 @@ pub fn remove(cx: &Context, name: &str) -> Result<ExitCode, CommandError> {
     };
     let json =
         json!({ "file": changed.first().or(paths.first()), "context": name, "removed": !changed.is_empty() });
-    report::result(cx.output, &json, &message)?;
+    output::result(cx.output, &json, &message)?;
     let now = current_context(&after).filter(|now| Some(*now) != current_context(&before));
     if let (Some((at, context)), Output::Text) = (now, cx.output) {
-        report::note(&format!("the current context is now `{context}`, which `{}` sets", paths[at]));
+        output::note(&format!("the current context is now `{context}`, which `{}` sets", paths[at]));
     }
     hint_at_hidden_files(are_known);
     Ok(ExitCode::SUCCESS)
@@ -103,7 +103,7 @@ fn summaries(name: &str, paths: &[Utf8PathBuf]) -> Result<Vec<Option<Summary>>, 
 
 fn hint_at_hidden_files(are_known: bool) {
     if !are_known {
-        report::hint(
+        output::hint(
             "sudo and doas hide `KUBECONFIG`. If you have set it, your kubectl reads other files: \
              put `env KUBECONFIG=\"$KUBECONFIG\"` before `kayak`, and run the command again",
         );

@@ -3,20 +3,21 @@
 use std::process::ExitCode;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use kayak_core::kubeconfig::entry::Entry;
 use kayak_core::object::Object;
-use kayak_core::user::{Role, User};
-use kayak_engine::{api, asset_dir, keystore};
+use kayak_core::render::kubeconfig::entry::Entry;
+use kayak_core::render::user::{Role, User};
+use kayak_engine::api;
+use kayak_engine::store::{asset_dir, keystore};
 use serde_json::json;
 use time::format_description::well_known::Rfc3339;
 use time::{Duration, OffsetDateTime};
 
 use crate::args::lifetime;
-use crate::atomic_write;
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::invoking_user::InvokingUser;
-use crate::report::{self, Output};
+use crate::host::atomic_write;
+use crate::host::invoking_user::InvokingUser;
+use crate::output::{self, Output};
 
 #[derive(clap::Args)]
 pub struct UserArgs {
@@ -100,8 +101,8 @@ pub fn run(
 fn confirm(user: &User, yes: bool) -> Result<(), CommandError> {
     let (Some(role), None) = (user.role, &user.namespace) else { return Ok(()) };
     let (name, role, rights) = (&user.name, role.name(), role.in_all_namespaces());
-    report::note(&format!("without a namespace, `{role}` lets `{name}` {rights}"));
-    if yes || report::confirm(&format!("Give `{name}` the role `{role}` in all namespaces?")) {
+    output::note(&format!("without a namespace, `{role}` lets `{name}` {rights}"));
+    if yes || output::confirm(&format!("Give `{name}` the role `{role}` in all namespaces?")) {
         return Ok(());
     }
     Err(CommandError::usage("no role was given, and no certificate was issued")
@@ -151,7 +152,7 @@ fn output(
     }
     let until = expiry.format(&Rfc3339)?;
     if cx.output == Output::Json {
-        report::json(&json!({
+        output::json(&json!({
             "user": user.name, "groups": user.groups, "role": user.role.map(Role::name),
             "namespace": user.namespace, "until": until, "file": file,
             "kubeconfig": file.is_none().then(|| kubeconfig.expose()),
@@ -161,14 +162,14 @@ fn output(
         return Ok(ExitCode::SUCCESS);
     }
     match file {
-        Some(file) => report::note(&format!("wrote {file}")),
-        None => report::data(kubeconfig.expose()),
+        Some(file) => output::note(&format!("wrote {file}")),
+        None => output::data(kubeconfig.expose()),
     }
-    report::note(&format!("the certificate of `{}` is valid until {until}", user.name));
+    output::note(&format!("the certificate of `{}` is valid until {until}", user.name));
     let rights = match user.binding() {
         Some(binding) => format!("`kayak kubectl delete {}` revokes its role", kubectl_name(&binding)),
         None => "`--role`, or a RoleBinding, gives it rights".into(),
     };
-    report::hint(&format!("a certificate cannot be revoked; {rights}"));
+    output::hint(&format!("a certificate cannot be revoked; {rights}"));
     Ok(ExitCode::SUCCESS)
 }

@@ -8,10 +8,10 @@ use kayak_core::plan::Named;
 
 use super::remote;
 use crate::args::{ConfigArgs, RunArgs};
-use crate::configuration::Configuration;
+use crate::context::configuration::Configuration;
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::report;
+use crate::output;
 use crate::session::{apply, confirm, require_keys, require_own};
 
 #[derive(Args)]
@@ -86,7 +86,7 @@ pub fn remove(cx: &Context, args: &RemoveArgs) -> Result<ExitCode, CommandError>
         return Err(CommandError::usage(format!("there is no node `{unknown}`, but {existing}"))
             .hint("nothing was changed"));
     }
-    crate::volumes::print_deleted(cx, &name, |node| args.nodes.contains(node));
+    crate::session::volumes::print_deleted(cx, &name, |node| args.nodes.contains(node));
     confirm(args.yes, &format!("Delete {list}?"))?;
     let remove = args.nodes.iter().map(|node| format!("node/{node}")).collect();
     let code = apply(cx, &load(cx, counts)?, Named { remove, ..Named::default() }, None, &args.run)?;
@@ -129,7 +129,7 @@ fn nodes(cx: &Context, cluster: &str) -> Result<Vec<String>, CommandError> {
 fn report_counts(counts: Counts) {
     for (field, count) in [("controllers", counts.controllers), ("workers", counts.workers)] {
         if let Some(count) = count {
-            report::note(&format!(
+            output::note(&format!(
                 "the configuration now has `{field}: {count}`; change it in your own file, too"
             ));
         }

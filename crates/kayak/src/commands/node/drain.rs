@@ -1,12 +1,12 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use kayak_engine::drain::drain;
-use kayak_engine::remote;
+use kayak_engine::reconcile::drain::drain;
+use kayak_engine::reconcile::remote;
 
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::report::{self, Output, Progress};
+use crate::output::{self, Output, Progress};
 
 pub fn run(cx: &Context, node: &str, timeout: u64) -> Result<ExitCode, CommandError> {
     let name = cx.cluster_name()?;
@@ -27,8 +27,8 @@ pub fn run(cx: &Context, node: &str, timeout: u64) -> Result<ExitCode, CommandEr
     })?;
     progress.finish();
     if cx.output == Output::Text {
-        report::note(&format!("node `{node}` is drained: only pods that run on every node are left"));
-        report::hint(&format!("`kayak kubectl uncordon {node}` lets it run pods again"));
+        output::note(&format!("node `{node}` is drained: only pods that run on every node are left"));
+        output::hint(&format!("`kayak kubectl uncordon {node}` lets it run pods again"));
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -1,15 +1,15 @@
 use std::process::ExitCode;
 
 use kayak_core::cluster::Role;
+use kayak_core::node::released;
 use kayak_core::plan::ContainerState;
-use kayak_core::released;
-use kayak_engine::status::{self, NodeReport};
+use kayak_engine::health::status::{self, NodeReport};
 use serde::Serialize;
 
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::report::{self, Output};
-use crate::status_text::{REMOTE, role_name, state_name};
+use crate::output::status::{REMOTE, role_name, state_name};
+use crate::output::{self, Output};
 
 #[derive(Serialize)]
 struct Row {
@@ -52,10 +52,10 @@ pub fn run(cx: &Context) -> Result<ExitCode, CommandError> {
         Ok(rows)
     })?;
     match cx.output {
-        Output::Json => report::json(&rows)?,
+        Output::Json => output::json(&rows)?,
         Output::Text => {
             let header = ["NODE", "STATE", "READY", "ROLE", "ADDRESS", "KUBELET", ""];
-            report::table(header, rows.iter().map(cells));
+            output::table(header, rows.iter().map(cells));
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -9,12 +9,13 @@ use clap::Args;
 use kayak_core::cluster::Role;
 use kayak_core::plan::{Observed, Plan, Step, Violation, lint};
 use kayak_engine::cluster::ClusterHandle;
-use kayak_engine::{asset_dir, shutdown};
+use kayak_engine::reconcile::shutdown;
+use kayak_engine::store::asset_dir;
 
 use crate::args::{RunArgs, StopArgs};
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::report::{self, Output, Progress};
+use crate::output::{self, Output, Progress};
 use crate::session::Session;
 
 #[derive(Args)]
@@ -53,7 +54,7 @@ pub fn run(cx: &Context, args: &RebootArgs) -> Result<ExitCode, CommandError> {
         return Err(refused);
     }
     while let Some(node) = nodes.first().cloned() {
-        report::note(&format!("restarting node `{node}`"));
+        output::note(&format!("restarting node `{node}`"));
         let (cluster, observed) = look(cx, &name)?;
         check_quorum(&node, &observed)?;
         let (progress, stopped) = (Progress::new(cx.output), [cluster.node_id(&node)]);
@@ -67,7 +68,7 @@ pub fn run(cx: &Context, args: &RebootArgs) -> Result<ExitCode, CommandError> {
         queue.write(&nodes)?;
     }
     if cx.output == Output::Text {
-        report::note("done: the cluster is healthy");
+        output::note("done: the cluster is healthy");
     }
     Ok(ExitCode::SUCCESS)
 }

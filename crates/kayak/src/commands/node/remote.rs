@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use kayak_engine::remote::{self, Removed};
-use kayak_engine::{api, asset_dir};
+use kayak_engine::api;
+use kayak_engine::reconcile::remote::{self, Removed};
+use kayak_engine::store::asset_dir;
 
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::report::{self, Output, Progress};
+use crate::output::{self, Output, Progress};
 
 /// Splits the named nodes into those of other machines and those of this one.
 pub fn partition(
@@ -48,7 +49,7 @@ pub fn remove(cx: &Context, name: &str, nodes: &[String], timeout: Duration) -> 
     })?;
     progress.finish();
     match cx.output {
-        Output::Json => report::json(&removed)?,
+        Output::Json => output::json(&removed)?,
         Output::Text => removed.iter().for_each(print),
     }
     Ok(())
@@ -56,17 +57,17 @@ pub fn remove(cx: &Context, name: &str, nodes: &[String], timeout: Duration) -> 
 
 fn print(removed: &Removed) {
     let Removed { node, lived, controlled, revoked_token } = removed;
-    report::note(&format!("node `{node}` is removed, and the cluster no longer accepts its certificate"));
+    output::note(&format!("node `{node}` is removed, and the cluster no longer accepts its certificate"));
     if let Some(token) = revoked_token {
-        report::note(&format!(
+        output::note(&format!(
             "token `{token}`, with which it had joined, is revoked: no machine can join with it any more"
         ));
     }
     if *lived {
-        report::hint("on that machine, `kayak down` removes the rest");
+        output::hint("on that machine, `kayak down` removes the rest");
     }
     if *controlled {
-        report::hint(
+        output::hint(
             "it was a controller, so its disk has the cluster's keys, and these cannot be revoked: keep or erase it",
         );
     }

@@ -5,20 +5,20 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use kayak_core::fix::{self, Cost, Fix};
-use kayak_engine::diagnose::fixes;
-use kayak_engine::status::{self, Report};
-use kayak_engine::webhooks::{self, SuspendError};
+use kayak_core::health::fix::{self, Cost, Fix};
+use kayak_engine::health::diagnose::fixes;
+use kayak_engine::health::status::{self, Report};
+use kayak_engine::health::webhooks::{self, SuspendError};
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 
 use crate::args::RunArgs;
-use crate::cli::Cli;
-use crate::context::{Context, block_on};
+use crate::commands::Cli;
+use crate::context::{Context, block_on, kubectl};
 use crate::error::CommandError;
-use crate::report::{self, Output};
+use crate::host::atomic_write;
+use crate::output::{self, Output};
 use crate::session::confirm;
-use crate::{atomic_write, kubectl, status_text};
 
 /// How long a repaired cluster may take until its status is healthy: leases and conditions are renewed late.
 const SETTLING: Duration = Duration::from_secs(30);
@@ -31,13 +31,13 @@ pub fn run(cx: &Context, name: &str, yes: bool, args: &RunArgs) -> Result<ExitCo
         let (known, failed) = (fixes(&found), tried.clone());
         let chosen = fix::next(&known, &mut tried);
         match cx.output {
-            Output::Json => report::json(&found)?,
-            Output::Text => report::all(&status_text::problems(&without(found.clone(), &failed))),
+            Output::Json => output::json(&found)?,
+            Output::Text => output::all(&output::status::problems(&without(found.clone(), &failed))),
         }
         if chosen.is_empty() {
             // Some problems end by themselves: agents free space in a full etcd, and restart what hangs.
             if is_first && !has_waited {
-                report::note("\nno command is known for that; waiting, since it may end by itself");
+                output::note("\nno command is known for that; waiting, since it may end by itself");
                 has_waited = true;
                 found = block_on(settled(cx, name))?;
                 continue;
@@ -45,15 +45,15 @@ pub fn run(cx: &Context, name: &str, yes: bool, args: &RunArgs) -> Result<ExitCo
             return Err(CommandError::failed(format!("cluster `{name}` is still unhealthy"))
                 .hint("kayak knows no other command that would help; `kayak status` shows what is left"));
         }
-        report::note(&format!("\nto repair cluster `{name}`, kayak runs:"));
+        output::note(&format!("\nto repair cluster `{name}`, kayak runs:"));
         for fix in &chosen {
-            report::note(&format!("  {fix}{}", loss(fix)));
+            output::note(&format!("  {fix}{}", loss(fix)));
         }
         let refused =
             |error| if is_first { error } else { CommandError::failed("the cluster is still unhealthy") };
         confirm(yes, "Run these commands?").map_err(refused)?;
         for fix in &chosen {
-            report::note(&format!("\n{fix}"));
+            output::note(&format!("\n{fix}"));
             if let Err(error) = execute(cx, name, fix, yes, args) {
                 // Another fix may help, and the next diagnosis shows what is left.
                 error.print();
@@ -62,7 +62,7 @@ pub fn run(cx: &Context, name: &str, yes: bool, args: &RunArgs) -> Result<ExitCo
         found = block_on(settled(cx, name))?;
     }
     if cx.output == Output::Text {
-        report::note(&format!("cluster `{name}` is healthy"));
+        output::note(&format!("cluster `{name}` is healthy"));
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -91,7 +91,7 @@ pub fn suspend(cx: &Context, name: &str, configuration: &str) -> Result<ExitCode
     })?;
     let until = if returns { "its server runs and you run `kayak up`" } else { "you apply it again" };
     let json = json!({ "suspended": configuration, "returns": returns });
-    report::result(cx.output, &json, &format!("`{configuration}` is suspended until {until}"))?;
+    output::result(cx.output, &json, &format!("`{configuration}` is suspended until {until}"))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -112,7 +112,7 @@ fn execute(cx: &Context, name: &str, fix: &Fix, yes: bool, args: &RunArgs) -> Re
         if fix.cost() == Cost::Object {
             save(cx, name, &arguments)?;
         }
-        report::note(kubectl::output(cx, name, &arguments)?.trim_end());
+        output::note(kubectl::output(cx, name, &arguments)?.trim_end());
         return Ok(());
     }
     let answer = if yes && words.starts_with("recover") { " --yes" } else { "" };
@@ -132,7 +132,7 @@ fn save(cx: &Context, name: &str, delete: &[&str]) -> Result<(), CommandError> {
     let file = format!("{}.json", OffsetDateTime::now_utc().unix_timestamp_nanos());
     let path = cx.dirs.cluster(name).join("deleted").join(file);
     atomic_write::write(&path, &serde_json::to_vec_pretty(&found)?)?;
-    report::note(&format!("a copy is kept: `kayak kubectl apply -f {path}` restores it"));
+    output::note(&format!("a copy is kept: `kayak kubectl apply -f {path}` restores it"));
     Ok(())
 }
 

@@ -6,18 +6,18 @@ use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 
 use camino::{Utf8Path, Utf8PathBuf};
 use fs_err as fs;
-use kayak_core::assets::{Assets, CLUSTER_FILE};
-use kayak_core::chain::chain;
-use kayak_core::format;
+use kayak_core::base::chain::chain;
+use kayak_core::base::format;
+use kayak_core::base::paths::BINARY;
 use kayak_core::object::digest;
-use kayak_core::paths::BINARY;
-use kayak_engine::asset_dir;
+use kayak_core::render::assets::{Assets, CLUSTER_FILE};
 use kayak_engine::driver::NodeId;
+use kayak_engine::store::asset_dir;
 use serde::{Deserialize, Serialize};
 
-use crate::context::{Context, block_on};
+use crate::context::{Context, block_on, etcd};
 use crate::error::CommandError;
-use crate::{atomic_write, etcd};
+use crate::host::atomic_write;
 
 /// A directory of the cluster, which only root may read.
 pub(super) struct Previous {

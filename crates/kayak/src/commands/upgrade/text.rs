@@ -2,10 +2,10 @@
 
 use std::fmt::Write as _;
 
-use kayak_core::upgrade::{Change, Upgrade, joined};
+use kayak_core::operations::upgrade::{Change, Upgrade, joined};
 
-use crate::preflight;
-use crate::report::table_lines;
+use crate::context::preflight;
+use crate::output::table_lines;
 
 pub(super) fn of(upgrade: &Upgrade) -> String {
     let mut text = versions(upgrade);

@@ -2,15 +2,15 @@ use std::collections::BTreeMap;
 use std::process::{Command, ExitCode};
 
 use kayak_bundle::{Bundle, Options};
-use kayak_core::names::ETCD;
-use kayak_core::upgrade::undo_obstacle;
-use kayak_engine::asset_dir;
-use kayak_engine::upgrade::observe;
+use kayak_core::base::names::ETCD;
+use kayak_core::operations::upgrade::undo_obstacle;
+use kayak_engine::operations::upgrade::observe;
+use kayak_engine::store::asset_dir;
 
 use super::previous::Previous;
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
-use crate::report::{self, Output};
+use crate::output::{self, Output};
 use crate::session::{confirm, require_own};
 
 /// Return to the version before the last `kayak upgrade`
@@ -63,8 +63,8 @@ pub fn run(cx: &Context, args: &UndoArgs) -> Result<ExitCode, CommandError> {
     }
     previous.remove()?;
     if cx.output == Output::Text {
-        report::note(&format!("the cluster has Kubernetes {version} again"));
-        report::hint(&format!(
+        output::note(&format!("the cluster has Kubernetes {version} again"));
+        output::hint(&format!(
             "this kayak would upgrade it again; install the cluster's own: `install {kayak} /usr/local/bin/`"
         ));
     }

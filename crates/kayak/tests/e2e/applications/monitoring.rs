@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader};
 use std::net::TcpListener;
 use std::process::Command;
 
-use kayak_core::monitoring::ALERTS;
+use kayak_core::render::monitoring::ALERTS;
 use serde_json::Value;
 
 use super::{HOME, REPOSITORY, TOOLS, file};

@@ -7,10 +7,10 @@ use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, stream};
-use kayak_agent::etcd::{self, Credentials};
-use kayak_agent::member::Identity;
+use kayak_agent::control_plane::etcd::{self, Credentials};
+use kayak_agent::entry::member::Identity;
+use kayak_core::base::ports::ETCD_CLIENT_PORT;
 use kayak_core::object::hex;
-use kayak_core::ports::ETCD_CLIENT_PORT;
 use serde_json::{Value, json};
 
 use super::Vault;

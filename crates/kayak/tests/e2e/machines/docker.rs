@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 use std::time::Instant;
 
-use kayak_engine::dirs::Dirs;
+use kayak_engine::host::dirs::Dirs;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 
 use super::lan::{Lan, NOBODY, address, boot_with_bundle};

@@ -117,7 +117,7 @@ impl Lan {
     }
 
     fn environment(&self) -> Vec<String> {
-        let (home, cache) = (self.home.display(), kayak_engine::dirs::Dirs::from_env().cache);
+        let (home, cache) = (self.home.display(), kayak_engine::host::dirs::Dirs::from_env().cache);
         vec![
             "env".into(),
             format!("HOME={home}"),

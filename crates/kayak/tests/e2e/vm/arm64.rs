@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use kayak_bundle::Bundle;
-use kayak_engine::dirs::Dirs;
+use kayak_engine::host::dirs::Dirs;
 
 use super::{Model, TARGET, Vm};
 use crate::cluster::{empty_directory, show, succeed};

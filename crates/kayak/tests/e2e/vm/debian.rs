@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Instant;
 
-use kayak_engine::dirs::Dirs;
+use kayak_engine::host::dirs::Dirs;
 
 use super::{Model, ROUTER, Vm};
 use crate::cluster::{KAYAK, empty_directory};

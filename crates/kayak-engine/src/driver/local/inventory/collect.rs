@@ -6,13 +6,13 @@ use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use camino::{Utf8Path, Utf8PathBuf};
-use kayak_core::preflight::Interface;
+use kayak_core::health::preflight::Interface;
 use kayak_system::netlink::{Netlink, attributes, text};
 
 use crate::driver::Kind;
 use crate::driver::local::cgroup::Hierarchies;
+use crate::driver::local::preflight::interfaces;
 use crate::driver::local::{LocalError, Paths, disk, network, paths, settings};
-use crate::preflight::interfaces;
 
 /// The directories in which a program could leave files, and how many levels of each are listed.
 const PLACES: [(&str, usize); 6] =

@@ -19,10 +19,10 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Command;
 
+use crate::api::programs::digest_of;
 use crate::driver::ClusterSpec;
 use crate::driver::local::cgroup::Hierarchies;
 use crate::driver::local::{CommandError, LocalError, Paths, command, disk, image, paths};
-use crate::programs::digest_of;
 
 #[derive(Serialize, Deserialize)]
 struct Record {

@@ -12,7 +12,7 @@ pub(crate) use self::nftables::{has_expression, rules_of, translating_chains};
 pub(super) use self::read::has_legacy_tables;
 
 use kayak_core::config::FirewallMode;
-use kayak_core::firewall::{Blocked, Closed, Table};
+use kayak_core::health::firewall::{Blocked, Closed, Table};
 
 use self::change::Editor;
 use self::flows::{Flow, Surroundings};

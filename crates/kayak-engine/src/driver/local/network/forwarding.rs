@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 use camino::{Utf8Path, Utf8PathBuf};
 
 use super::{POD_LINKS, firewall, tunnel_links};
+use crate::driver::local::preflight::interfaces;
 use crate::driver::local::settings::Settings;
 use crate::driver::local::{LocalError, disk};
 use crate::driver::{ClusterNetwork, ClusterSpec};
-use crate::preflight::interfaces;
 
 /// For IPv4 and IPv6.
 const SYSCTLS: [&str; 2] = ["net/ipv4/ip_forward", "net/ipv6/conf/all/forwarding"];

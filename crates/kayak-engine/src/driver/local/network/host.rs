@@ -7,16 +7,15 @@ use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv6Addr};
 
 use ipnet::IpNet;
+use kayak_core::base::dns::relay_address;
 use kayak_core::cluster::HostNetwork;
-use kayak_core::dns::relay_address;
 use kayak_core::node::{NAT_EXEMPTION_TABLE, api_address_label, vip_label};
-use kayak_core::pod_network;
+use kayak_core::render::pod_network;
 use serde::Deserialize;
 
 use super::{NEIGHBOUR_DISCOVERY, REJECT, Tools, by_family, daemon, delete_table, table};
-use crate::driver::local::command;
 use crate::driver::local::error::LocalError;
-use crate::driver::local::paths;
+use crate::driver::local::{command, paths};
 use crate::driver::{ClusterNetwork, ClusterSpec};
 
 /// Returns the nftables tables of the agent, kube-proxy, the CNI plugin for host ports, and the pod network.
@@ -279,7 +278,7 @@ mod tests {
         ClusterSpec {
             publish: Vec::new(),
             tunnel: None,
-            exposure: kayak_core::firewall::Exposure::default(),
+            exposure: kayak_core::health::firewall::Exposure::default(),
             dns_relay: None,
             name: "home".into(),
             image: "kayak.local/node:v1".into(),

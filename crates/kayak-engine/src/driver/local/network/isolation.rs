@@ -1,7 +1,7 @@
 //! Writes the cluster's own table, and finds out whether another program has changed it since.
 
 use camino::Utf8PathBuf;
-use kayak_core::firewall::Family;
+use kayak_core::health::firewall::Family;
 use kayak_core::object::digest;
 
 use super::{Tools, firewall, has_rules, script, table};

@@ -1,7 +1,7 @@
 //! Checks whether the machine's network does what the cluster's configuration says.
 
-use kayak_core::chain::chain;
-use kayak_core::firewall::{describe, remedy};
+use kayak_core::base::chain::chain;
+use kayak_core::health::firewall::{describe, remedy};
 
 use super::{daemon, firewall, forwarding, isolation};
 use crate::driver::local::{LocalError, Paths};

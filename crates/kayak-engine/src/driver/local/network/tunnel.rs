@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use super::super::{LocalError, command, paths};
 use super::{Tools, is_link};
 use crate::driver::Tunnel;
-use crate::preflight::interfaces;
+use crate::driver::local::preflight::interfaces;
 
 /// The MTU of nodes. Packets of the tunnel then fit into WireGuard's 1420 bytes, and pods keep the 1280 that IPv6 needs.
 /// On narrower links the kernel fragments them.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use kayak_core::node::NAT_EXEMPTION_TABLE;
-use kayak_core::services::publish_table;
+use kayak_core::node::services::publish_table;
 
 use crate::driver::local::network::{Tools, component_tables, tables};
 use crate::driver::local::{LocalError, command};

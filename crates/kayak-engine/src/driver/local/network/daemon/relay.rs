@@ -9,8 +9,8 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kayak_core::dns;
-use kayak_core::ports::DNS_RELAY_PORT;
+use kayak_core::base::dns;
+use kayak_core::base::ports::DNS_RELAY_PORT;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;

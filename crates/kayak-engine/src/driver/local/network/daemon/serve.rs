@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use kayak_core::chain::chain;
+use kayak_core::base::chain::chain;
 use kayak_system::netlink::Events;
 use rustix::net::netlink::NETFILTER;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

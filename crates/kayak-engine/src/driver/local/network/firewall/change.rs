@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use camino::Utf8PathBuf;
-use kayak_core::firewall::{Accept, Backend, Blocked, Frontend, Table};
+use kayak_core::health::firewall::{Accept, Backend, Blocked, Frontend, Table};
 use serde::{Deserialize, Serialize};
 
 use super::read::legacy_program;

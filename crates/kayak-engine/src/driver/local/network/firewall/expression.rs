@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use kayak_core::firewall::{Comparison, Expression, Field, Match, Verdict};
+use kayak_core::health::firewall::{Comparison, Expression, Field, Match, Verdict};
 use kayak_system::netlink::{attributes, text};
 
 #[derive(Clone, Copy)]

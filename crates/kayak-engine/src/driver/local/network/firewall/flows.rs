@@ -3,16 +3,16 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
+use kayak_core::base::ports::{API_PORT, DNS_RELAY_PORT, KUBELET_PORT, METRICS_PORT};
 use kayak_core::cluster::HostNetwork;
-use kayak_core::firewall::{Accept, Blocked, Hook, Link, Packet, Port, Sets, State, Table, blocked};
-use kayak_core::ports::{API_PORT, DNS_RELAY_PORT, KUBELET_PORT, METRICS_PORT};
-use kayak_core::preflight::{Interface, Route};
-use kayak_core::sockets::Protocol;
+use kayak_core::health::firewall::{Accept, Blocked, Hook, Link, Packet, Port, Sets, State, Table, blocked};
+use kayak_core::health::preflight::{Interface, Route};
+use kayak_core::node::sockets::Protocol;
 
 use crate::driver::local::network::{POD_LINKS, networks};
+use crate::driver::local::preflight::{interfaces, routes};
 use crate::driver::local::{LocalError, paths};
 use crate::driver::{ClusterNetwork, ClusterSpec, Tunnel};
-use crate::preflight::{interfaces, routes};
 
 /// Stands for any port, so it is one that firewalls have no rule for.
 const ANY_PORT: Port = Port::tcp(47_111);

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use kayak_core::firewall::{Backend, Chain, Element, Family, Hook, Rule, Sets, Table};
+use kayak_core::health::firewall::{Backend, Chain, Element, Family, Hook, Rule, Sets, Table};
 use kayak_system::netlink::{Netlink, attribute, attributes, nested};
 use rustix::io::Errno;
 use rustix::net::netlink::NETFILTER;

@@ -1,6 +1,6 @@
 //! Reads the rules of other programs, from both packet filters of the kernel.
 
-use kayak_core::firewall::{Family, Table, iptables};
+use kayak_core::health::firewall::{Family, Table, iptables};
 
 use super::nftables::{self, KernelSets};
 use crate::driver::local::{LocalError, command};

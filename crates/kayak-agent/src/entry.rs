@@ -1,0 +1,11 @@
+//! The programs that run in a node besides the agent: init, entry points of containers, and reports for the command line.
+
+pub mod init;
+pub mod inspect;
+pub mod instance;
+pub mod look;
+pub mod member;
+pub mod probe;
+mod probes;
+pub mod sockets;
+pub mod stop_pods;

@@ -1,0 +1,9 @@
+//! The parts that connect the node, its pods and its Services.
+
+pub(crate) mod address;
+pub(crate) mod api_address;
+pub(crate) mod load_balancer;
+pub(crate) mod nat_exemption;
+pub(crate) mod pod_network;
+pub(crate) mod services;
+pub(crate) mod vip;

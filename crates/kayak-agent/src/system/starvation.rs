@@ -1,0 +1,71 @@
+//! Tells a process that lacks CPU time from one that hangs. A restart would only give the first more to do.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+const SAMPLES: usize = 20;
+const INTERVAL: Duration = Duration::from_millis(50);
+/// An idle API server runs in about one sample.
+const BUSY_SAMPLES: usize = 5;
+/// A process that is busy and unhealthy for this time may be in an endless loop.
+const LONGEST: Duration = Duration::from_mins(30);
+
+/// Whether a process that has been unhealthy since that time uses a processor or waits for one.
+pub(crate) async fn is_starved(pid: u32, unhealthy_since: Instant) -> bool {
+    if unhealthy_since.elapsed() >= LONGEST {
+        return false;
+    }
+    let (threads, mut busy) = (PathBuf::from(format!("/proc/{pid}/task")), 0);
+    for _ in 0..SAMPLES {
+        busy += usize::from(entries(&threads).any(|thread| is_runnable(&thread)));
+        tokio::time::sleep(INTERVAL).await;
+    }
+    busy >= BUSY_SAMPLES
+}
+
+/// Finds the process of a control-plane instance. The runtime would answer late on a starved node.
+pub(crate) fn instance_process(component: &str, pod_uid: &str) -> Option<u32> {
+    let has = |file: PathBuf, word: &str| {
+        let words = std::fs::read(file).unwrap_or_default();
+        words.split(|&byte| byte == 0).any(|found| found == word.as_bytes())
+    };
+    let variable = format!("{}={pod_uid}", kayak_core::node::instance::POD_UID);
+    entries("/proc".as_ref())
+        .filter(|process| has(process.join("cmdline"), component) && has(process.join("environ"), &variable))
+        .find_map(|process| process.file_name()?.to_str()?.parse().ok())
+}
+
+/// Processes and threads may end at any time.
+fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    directory.read_dir().into_iter().flatten().flatten().map(|entry| entry.path())
+}
+
+/// A thread stays in state `R` while its cgroup is throttled. The state follows the name, which may contain parentheses.
+fn is_runnable(thread: &Path) -> bool {
+    let stat = std::fs::read_to_string(thread.join("stat")).unwrap_or_default();
+    stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('R'))
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
+    use tokio::process::Command;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn runnable_process_is_starved_and_a_stopped_one_hangs() {
+        let uid = format!("test-{}", std::process::id());
+        let mut command = Command::new("sh");
+        command.args(["-c", "while :; do :; done", "kube-test"]).env("POD_UID", &uid);
+        let child = command.kill_on_drop(true).spawn().unwrap();
+        let pid = child.id().unwrap();
+        assert!(is_starved(pid, Instant::now()).await);
+        assert_eq!(instance_process("kube-test", &uid), Some(pid));
+        assert_eq!(instance_process("kube-test", "other"), None);
+
+        kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), Signal::STOP).unwrap();
+        waitpid(Pid::from_raw(pid.cast_signed()), WaitOptions::UNTRACED).unwrap();
+        assert!(!is_starved(pid, Instant::now()).await);
+    }
+}

@@ -1,0 +1,40 @@
+//! Cleans up after a restore that could not copy its data into the nodes.
+
+use kayak_core::base::chain::chain;
+use kayak_core::base::paths::{ETCD_ORDER_FILE, ETCD_SNAPSHOT_FILE};
+use kayak_core::plan::{Phase, Step};
+
+use super::{Executor, given_volumes};
+use crate::driver::FileContent;
+
+impl Executor<'_> {
+    /// Empties the files that a restore has copied, and starts the nodes that it has stopped. No member has an order yet,
+    /// so all continue with their data.
+    pub(super) async fn abandon_restore(&self, phase: &Phase) {
+        let (mut given, mut stopped) = (Vec::new(), Vec::new());
+        for step in &phase.steps {
+            if let Step::GiveEtcdData { node, .. } = step {
+                given.push((node, ETCD_SNAPSHOT_FILE.to_owned()));
+            } else if let Step::GiveVolumes { node, file } = step {
+                given.push((node, given_volumes(file)));
+            } else if let Step::StopNode(node) = step {
+                stopped.push(self.cluster.node_id(node));
+            }
+        }
+        for (node, path) in given {
+            let id = self.cluster.node_id(node);
+            // An interrupted restore may have left an order, which needs its snapshot.
+            let order = self.cluster.driver.get(&id, ETCD_ORDER_FILE.into()).await;
+            if (path != ETCD_SNAPSHOT_FILE || matches!(order, Ok(None)))
+                && let Err(error) = self.put(node, &path, FileContent::private("")).await
+            {
+                tracing::warn!("{}", chain(&error));
+            }
+        }
+        for node in stopped {
+            if let Err(error) = self.cluster.driver.start(&node).await {
+                tracing::warn!("{}", chain(&error));
+            }
+        }
+    }
+}

@@ -1,0 +1,4 @@
+//! A cluster's files on the machine that manages it: assets and keys.
+
+pub mod asset_dir;
+pub mod keystore;
