@@ -53,11 +53,11 @@ impl Records {
         Ok(Self { directory: args.results.clone(), machine: Machine::inspect()?, commit })
     }
 
-    /// Writes the results of one kind, and prints the path of the file.
+    /// Replaces the results of one kind, and prints the path of the file.
     pub fn write(&self, kind: &str, results: &impl Serialize) -> Result<(), BenchError> {
         fs::create_dir_all(&self.directory)?;
         let date = time::OffsetDateTime::now_utc().date().to_string();
-        let path = self.directory.join(format!("{date}-{}-{kind}.json", self.commit));
+        let path = self.directory.join(format!("{kind}.json"));
         let record = Record { date, commit: &self.commit, machine: &self.machine, results };
         let text = serde_json::to_string_pretty(&record).map_err(BenchError::Results)?;
         fs::write(&path, text + "\n")?;

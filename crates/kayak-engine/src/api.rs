@@ -25,6 +25,7 @@ use kayak_core::object::applied::removed_fields;
 use kayak_core::object::{Object, ObjectId};
 use kayak_core::pki::API_SERVER_NAME;
 use kayak_core::plan::Edit;
+use kayak_system::pace;
 use kube::api::{
     Api, DeleteParams, DynamicObject, Patch, PatchParams, PropagationPolicy, ValidationDirective,
 };
@@ -127,6 +128,8 @@ pub(crate) async fn connect(
     context: Option<String>,
     retry: bool,
 ) -> Result<kube::Client, ApiError> {
+    // The timeout includes the handshake of a busy API server. It is short only where another controller can be tried.
+    let connect_timeout = Duration::from_secs(if kubeconfig.clusters.len() > 1 { 5 } else { 30 });
     let options = KubeConfigOptions { context, ..KubeConfigOptions::default() };
     let config = kube::Config::from_custom_kubeconfig(kubeconfig, &options).await;
     let mut config = config.map_err(ApiError::Kubeconfig)?;
@@ -137,7 +140,7 @@ pub(crate) async fn connect(
     }
     // The user's proxy does not reach the machine's own nodes.
     config.proxy_url = None;
-    config.connect_timeout = Some(Duration::from_secs(5));
+    config.connect_timeout = Some(pace::scaled(connect_timeout));
     // Every API server's certificate has this name. When the node's address has changed, the running one still has a
     // certificate for the old address.
     config.tls_server_name = Some(API_SERVER_NAME.into());

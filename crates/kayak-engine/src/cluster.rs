@@ -28,6 +28,7 @@ use kayak_core::node::pods::{PodRow, State};
 use kayak_core::object::Object;
 use kayak_core::plan::Check;
 use kayak_core::render::assets::{Assets, AssetsError};
+use kayak_system::pace::timeout;
 
 use crate::api::programs::OWN_DIGEST;
 use crate::api::{self, ApiError};
@@ -150,7 +151,7 @@ impl ClusterHandle {
 
     /// Asks the API whether it is ready, through the endpoint that clients use.
     pub async fn readyz(&self) -> Result<(), String> {
-        let answer = tokio::time::timeout(READYZ_TIMEOUT, api::ready(&self.client)).await;
+        let answer = timeout(READYZ_TIMEOUT, api::ready(&self.client)).await;
         answer.unwrap_or_else(|_| Err("no API server answers".into()))
     }
 

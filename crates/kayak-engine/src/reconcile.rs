@@ -25,6 +25,7 @@ use kayak_core::plan::{
     Violation, is_pruned, lint, plan,
 };
 use kayak_core::render::assets::AssetsError;
+use kayak_system::pace::timeout;
 use serde::{Deserialize, Serialize};
 
 use crate::api;
@@ -150,7 +151,7 @@ async fn explained(cluster: &ClusterHandle, error: ExecuteError) -> ExecuteError
     if !desired.config.join || !desired.machines.is_empty() {
         return error;
     }
-    match tokio::time::timeout(Duration::from_secs(5), ask).await {
+    match timeout(Duration::from_secs(5), ask).await {
         Ok(Err(managed @ ExecuteError::Managed(_))) => managed,
         _ => error,
     }

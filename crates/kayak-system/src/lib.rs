@@ -3,3 +3,4 @@
 pub mod descriptor;
 pub mod durable;
 pub mod netlink;
+pub mod pace;

@@ -64,8 +64,8 @@ pub struct RunArgs {
     #[arg(long)]
     pub step: bool,
 
-    /// How long to wait for each condition of the next phase after the cluster's last progress
-    #[arg(long, alias = "patience", default_value_t = 180, value_name = "SECONDS")]
+    /// How long to wait for each condition of the next phase after the cluster's last progress; longer by default on a slow processor
+    #[arg(long, alias = "patience", default_value_t = 180 * u64::from(kayak_system::pace::slowness().min(4)), value_name = "SECONDS")]
     timeout: u64,
 
     /// Continue in spite of these errors of `kayak preflight`

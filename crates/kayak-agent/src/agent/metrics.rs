@@ -22,9 +22,10 @@ use kayak_core::base::paths::KUBELET_KUBECONFIG;
 use kayak_core::base::ports::{ETCD_HEALTH_PORT, METRICS_PORT, PROXY_METRICS_PORT};
 use kayak_core::node::NodeConfig;
 use kayak_core::object::digest;
+use kayak_system::pace::timeout;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use crate::client::cluster;
 use crate::client::http_client::Connection;

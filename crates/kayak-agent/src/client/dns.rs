@@ -7,8 +7,9 @@ use std::time::Duration;
 use futures::future::select_ok;
 use kayak_core::base::dns::{self, PodDns};
 use kayak_core::base::paths::KUBELET_CONFIG;
+use kayak_system::pace::timeout;
 use tokio::net::UdpSocket;
-use tokio::time::{interval, timeout};
+use tokio::time::interval;
 
 /// UDP loses messages, and kube-proxy needs a moment for new pods.
 const ATTEMPTS: u16 = 3;

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use kayak_core::base::chain::chain;
 use kayak_core::base::paths::{CA_FILE, KUBELET_PKI};
+use kayak_system::pace::timeout;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use crate::client::tls::{Identity, TlsError, server_config};

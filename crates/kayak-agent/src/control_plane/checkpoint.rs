@@ -28,7 +28,6 @@ use kayak_core::node::checkpoint::state::{
 use kayak_core::node::checkpoint::{self, COMPONENTS};
 use kayak_core::node::{CheckpointStatus, NodeConfig};
 use kayak_cri::v1::StopContainerRequest;
-use tokio::time::timeout;
 
 use crate::client::runtime::{self, RuntimeError};
 use crate::node::{pods, supervise};
@@ -36,6 +35,7 @@ use crate::status::StatusStore;
 use crate::system::files;
 use api::FetchError;
 use kayak_system::durable::sync_directory;
+use kayak_system::pace::timeout;
 use observe::{API_TIMEOUT, Kept, NodeView, now, observe};
 pub(crate) use reserve::run as reserve_room;
 use store::{Generation, Generations, Store};

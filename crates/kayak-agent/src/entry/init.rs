@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use kayak_core::base::paths::{BINARY, LOG_DIR};
+use kayak_system::pace;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, wait as wait_any};
 use signal_hook::consts::{SIGCHLD, SIGINT, SIGTERM};
 
@@ -104,7 +105,7 @@ fn supervise_agent(args: &[String], signals: &mut Signals) -> Result<(), InitErr
             match give_up_at {
                 None => {
                     terminate(child);
-                    give_up_at = Some(Instant::now() + AGENT_STOP_TIMEOUT);
+                    give_up_at = Some(Instant::now() + pace::scaled(AGENT_STOP_TIMEOUT));
                 }
                 Some(at) if Instant::now() >= at => return Ok(()),
                 Some(_) => {}
@@ -158,7 +159,7 @@ fn reap(watched: Option<u32>) -> Result<(bool, bool), InitError> {
 /// their data.
 fn end_all_processes(signals: &mut Signals) -> Result<(), InitError> {
     signal_all(Signal::TERM);
-    let deadline = Instant::now() + POD_STOP_TIMEOUT;
+    let deadline = Instant::now() + pace::scaled(POD_STOP_TIMEOUT);
     while reap(None)?.1 && Instant::now() < deadline {
         signals.wait(Some(deadline))?;
     }

@@ -10,9 +10,10 @@ use kayak_core::node::Status;
 use kayak_core::plan::Fact;
 use kayak_core::plan::look::Look;
 use kayak_cri::v1::VersionRequest;
+use kayak_system::pace::timeout;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::process::Command;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::client::dns;
 use crate::client::runtime::{self, RuntimeError};

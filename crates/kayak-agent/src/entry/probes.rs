@@ -13,9 +13,9 @@ use kayak_core::base::paths::{MACHINE_NETWORK, NODE_CONFIG};
 use kayak_core::node::NodeConfig;
 use kayak_core::node::services::{Mode, Service, Summary};
 use kayak_core::plan::look::Probes;
+use kayak_system::pace::timeout;
 use kube::api::{Api, ListParams};
 use tokio::net::TcpSocket;
-use tokio::time::timeout;
 
 use crate::client::raw::Raw;
 use crate::client::{cluster, dns};

@@ -11,10 +11,10 @@ use kayak_core::base::chain::chain;
 use kayak_core::node::sockets::{Listener, Owner, SocketProcess, SocketRow, listeners};
 use kayak_cri::v1::{Container, ContainerFilter};
 use kayak_cri::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE};
-use tokio::time::timeout;
 
 use crate::client::runtime;
 use crate::node::supervise;
+use kayak_system::pace::timeout;
 use process::Processes;
 
 const RUNTIME_TIMEOUT: Duration = Duration::from_secs(3);

@@ -13,8 +13,8 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use kayak_core::base::names::KUBELET;
 use kayak_core::node::shutdown::{Group, Progress};
+use kayak_system::pace::timeout;
 use tokio::io::AsyncRead;
-use tokio::time::timeout;
 
 use self::pod::Pod;
 use crate::client::runtime::{self, RuntimeError};

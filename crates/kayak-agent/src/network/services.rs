@@ -17,10 +17,11 @@ use kayak_core::base::paths::KUBELET_KUBECONFIG;
 use kayak_core::node::services::{Host, Mode, Node, PORTS_ANNOTATION, Service};
 use kayak_core::node::sockets::listeners;
 use kayak_core::node::{NodeConfig, vip_label};
+use kayak_system::pace::timeout;
 use kube::api::Api;
 use serde_json::Value;
 use serde_json::json;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::client::cluster;
 use crate::client::mirror::{self, Mirror};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::timeout;
+use kayak_system::pace::timeout;
 
 use crate::client::mirror;
 use crate::node::supervise;

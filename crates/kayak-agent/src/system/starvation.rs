@@ -23,6 +23,42 @@ pub(crate) async fn is_starved(pid: u32, unhealthy_since: Instant) -> bool {
     busy >= BUSY_SAMPLES
 }
 
+/// Follows whether the process of a control-plane instance works while it does not answer.
+#[derive(Default)]
+pub(crate) struct Activity {
+    pid: Option<u32>,
+    /// The process's CPU time at the last look.
+    ticks: Option<u64>,
+}
+
+impl Activity {
+    /// Starts an interval. Does nothing before the first call of [`Self::has_worked`]: most instances always answer in time.
+    pub(crate) fn mark(&mut self) {
+        self.ticks = self.pid.and_then(cpu_ticks);
+    }
+
+    /// Whether the process has used a processor since the last call, or waits for one.
+    pub(crate) fn has_worked(&mut self, component: &str, pod_uid: &str) -> bool {
+        let before = self.ticks;
+        self.mark();
+        if self.ticks.is_none() {
+            self.pid = instance_process(component, pod_uid);
+            self.mark();
+        } else if before < self.ticks {
+            return true;
+        }
+        self.pid.is_some_and(|pid| {
+            entries(format!("/proc/{pid}/task").as_ref()).any(|thread| is_runnable(&thread))
+        })
+    }
+}
+
+/// The sum of the fields `utime` and `stime` in proc_pid_stat(5).
+fn cpu_ticks(pid: u32) -> Option<u64> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    stat.rsplit_once(") ")?.1.split(' ').skip(11).take(2).map(|ticks| ticks.parse::<u64>().ok()).sum()
+}
+
 /// Finds the process of a control-plane instance. The runtime would answer late on a starved node.
 pub(crate) fn instance_process(component: &str, pod_uid: &str) -> Option<u32> {
     let has = |file: PathBuf, word: &str| {
@@ -63,9 +99,13 @@ mod tests {
         assert!(is_starved(pid, Instant::now()).await);
         assert_eq!(instance_process("kube-test", &uid), Some(pid));
         assert_eq!(instance_process("kube-test", "other"), None);
+        let mut activity = Activity::default();
+        assert!(activity.has_worked("kube-test", &uid));
 
         kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), Signal::STOP).unwrap();
         waitpid(Pid::from_raw(pid.cast_signed()), WaitOptions::UNTRACED).unwrap();
         assert!(!is_starved(pid, Instant::now()).await);
+        activity.mark();
+        assert!(!activity.has_worked("kube-test", &uid));
     }
 }

@@ -10,6 +10,7 @@ use kayak_core::base::paths::REPORTED_CONTROLLERS;
 use kayak_core::cluster::{Cluster, Node};
 use kayak_core::node::MemberStatus;
 use kayak_core::plan::ContainerState;
+use kayak_system::pace::timeout;
 
 use crate::cluster::ClusterHandle;
 use crate::driver::{Driver, DriverError, NodeId};
@@ -20,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// Returns what a node's agent reports of its etcd member.
 pub(crate) async fn status(cluster: &ClusterHandle, node: &str) -> Option<MemberStatus> {
     let mut reported = Box::pin(cluster.agent(node));
-    let status = tokio::time::timeout(TIMEOUT, reported.next()).await.ok()??.ok()?;
+    let status = timeout(TIMEOUT, reported.next()).await.ok()??.ok()?;
     status.etcd.clone()
 }
 

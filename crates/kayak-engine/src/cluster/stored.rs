@@ -12,6 +12,7 @@ use kayak_core::object::{APPLIED, Object};
 use kayak_core::plan::ContainerState;
 use kayak_core::render::access::configuration;
 use kayak_core::render::assets::CLUSTER_FILE;
+use kayak_system::pace::timeout;
 use serde_json::Value;
 
 use crate::api::{self, ApiError};
@@ -102,7 +103,7 @@ async fn ask_api<T>(
 ) -> Option<T> {
     nodes.iter().find(|(_, state)| *state == ContainerState::Running)?;
     let kubeconfig = std::fs::read_to_string(asset_dir::kubeconfig(assets)).ok()?;
-    let answer = tokio::time::timeout(TIMEOUT, async { ask(api::client(&kubeconfig).await?).await }).await;
+    let answer = timeout(TIMEOUT, async { ask(api::client(&kubeconfig).await?).await }).await;
     let answer = answer.inspect_err(|_| tracing::debug!("the API did not answer in time")).ok()?;
     answer.inspect_err(|error| tracing::debug!("failed to ask the API: {error}")).ok()
 }

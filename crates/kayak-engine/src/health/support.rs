@@ -18,6 +18,7 @@ use kayak_core::base::chain::chain;
 use kayak_core::base::paths::{BINARY, KUBELET_PKI};
 use kayak_core::plan::ContainerState;
 use kayak_core::render::assets::CLUSTER_FILE;
+use kayak_system::pace::timeout;
 use tokio::process::Command;
 
 use crate::driver::{Driver, NodeId};
@@ -215,7 +216,7 @@ async fn run(command: &mut Command) -> Result<Vec<u8>, String> {
 
 async fn within<T>(part: impl Future<Output = Result<T, String>>) -> Result<T, String> {
     let late = |_| format!("no answer within {} s", TIMEOUT.as_secs());
-    tokio::time::timeout(TIMEOUT, part).await.map_err(late)?
+    timeout(TIMEOUT, part).await.map_err(late)?
 }
 
 fn text(stderr: &[u8]) -> String {

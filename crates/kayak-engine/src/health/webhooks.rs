@@ -8,8 +8,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use kayak_core::base::chain::chain;
 use kayak_core::plan::ContainerState;
+use kayak_system::pace::timeout;
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::cluster::ClusterHandle;
 use crate::event::{Event, Listener};

@@ -17,6 +17,7 @@ use kayak_core::node::checkpoint::{COMPONENTS, is_checkpoint, is_fallback};
 use kayak_core::node::{CheckpointStatus, InstanceStatus, Status};
 use kayak_core::object::{Object, ObjectId};
 use kayak_core::plan::{Check, is_control_plane, node_id, temporary_mirrors};
+use kayak_system::pace::timeout;
 use kube::api::{DynamicObject, ListParams};
 use kube::runtime::{WatchStreamExt as _, watcher};
 use serde_json::Value;
@@ -36,7 +37,7 @@ const RELIST: Duration = Duration::from_secs(15);
 /// Evaluates a check once.
 pub(crate) async fn look(cluster: &ClusterHandle, check: &Check) -> Verdict {
     let mut verdicts = Box::pin(verdicts(cluster, check));
-    match tokio::time::timeout(LOOK, verdicts.next()).await {
+    match timeout(LOOK, verdicts.next()).await {
         Ok(Some(verdict)) => verdict,
         Ok(None) | Err(_) => Verdict::NotYet(format!("no answer within {} s", LOOK.as_secs())),
     }

@@ -14,6 +14,7 @@ use kayak_core::join::{Record, records, secret_id};
 use kayak_core::object::{ObjectId, list, short_digest};
 use kayak_core::plan::{Fact, node_id};
 use kayak_core::render::invitation;
+use kayak_system::pace::timeout;
 use kube::api::{Api, ListParams, Patch, PatchParams};
 use kube::runtime::wait::{Condition, await_condition};
 use serde::Serialize;
@@ -201,7 +202,7 @@ pub async fn still_there(cluster: &ClusterHandle, node: &str) -> Fact<bool> {
         let controls = data(cluster.client(), CONTROLLERS_CONFIG_MAP).await?.contains_key(node);
         Ok::<_, RemoteError>(object.is_some() || controls)
     };
-    match tokio::time::timeout(TIMEOUT, look).await {
+    match timeout(TIMEOUT, look).await {
         Ok(Ok(there)) => Fact::Known(there),
         Ok(Err(error)) => Fact::Unknown(chain(&error)),
         Err(_) => Fact::Unknown(format!("the cluster did not answer within {} s", TIMEOUT.as_secs())),
@@ -230,7 +231,7 @@ async fn wait_for_demotion(client: &kube::Client, node: &str, timeout: Duration)
     let demoted = async {
         loop {
             let gone = await_condition(maps.clone(), CONTROLLERS_CONFIG_MAP, NoController(node));
-            match tokio::time::timeout(WATCH, gone).await {
+            match timeout(WATCH, gone).await {
                 Ok(Ok(_)) => return,
                 Ok(Err(error)) => {
                     tracing::debug!("failed to watch the list of controllers: {}", chain(&error));
@@ -241,7 +242,7 @@ async fn wait_for_demotion(client: &kube::Client, node: &str, timeout: Duration)
             }
         }
     };
-    let waited = tokio::time::timeout(timeout, demoted).await;
+    let waited = timeout(timeout, demoted).await;
     waited.map_err(|_| RemoteError::StillControls { node: node.into(), seconds: timeout.as_secs() })
 }
 

@@ -8,6 +8,7 @@ use kayak_core::base::chain::chain;
 use kayak_core::base::paths::BINARY;
 use kayak_core::node::shutdown::{LIMIT, Progress, StopMode};
 use kayak_core::plan::ContainerState;
+use kayak_system::pace;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, DuplexStream, duplex};
 use tokio::time::timeout;
 
@@ -79,7 +80,7 @@ async fn run(driver: &dyn Driver, node: &NodeId, mut output: DuplexStream) {
 /// Reports the lines of `kayak stop-pods` until the pods have ended.
 async fn follow(node: &str, output: DuplexStream, report: Listener<'_>) {
     let report = |progress| report(Event::StoppingPods { node: node.into(), progress });
-    let (mut lines, mut silence) = (BufReader::new(output).lines(), OVERHEAD);
+    let (mut lines, mut silence) = (BufReader::new(output).lines(), pace::scaled(OVERHEAD));
     let reason = loop {
         let line = match timeout(silence, lines.next_line()).await {
             Ok(Ok(Some(line))) => line,
@@ -91,7 +92,7 @@ async fn follow(node: &str, output: DuplexStream, report: Listener<'_>) {
             Ok(Progress::Done) => return,
             Ok(progress) => {
                 if let Progress::Waiting { seconds, .. } = progress {
-                    silence = Duration::from_secs(seconds).min(LIMIT) + OVERHEAD;
+                    silence = Duration::from_secs(seconds).min(LIMIT) + pace::scaled(OVERHEAD);
                 }
                 report(progress);
             }

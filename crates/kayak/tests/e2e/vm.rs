@@ -20,6 +20,8 @@ const ADDRESS: &str = "192.0.2.10";
 const ROUTER: &str = "192.0.2.1";
 /// For every wait. Emulation is about 25 times slower than the machine.
 const TIMEOUT: Duration = Duration::from_mins(25);
+/// Turns off what is costly to emulate and unknown to kayak: Go programs set a timer every 20 µs.
+const CHEAPER: &str = "mitigations=off highres=off init_on_alloc=0 transparent_hugepage=never";
 const TARGET: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target");
 
 /// A kind of machine.
@@ -65,10 +67,20 @@ impl Vm {
         let built = format!("{TARGET}/{}", self.model.name);
         let mut qemu = self.lan.command(self.model.qemu[0]);
         qemu.args(&self.model.qemu[1..]).current_dir(&self.directory);
-        qemu.args(["-accel", "tcg,thread=multi,tb-size=1024", "-smp", "2", "-m", "4096", "-display", "none"]);
+        qemu.args([
+            "-accel",
+            "tcg,thread=multi,tb-size=1024",
+            "-smp",
+            "2",
+            "-m",
+            "4096",
+            "-display",
+            "none",
+            "-nodefaults",
+        ]);
         qemu.args(["-kernel", &format!("{built}/vmlinuz"), "-initrd", &format!("{built}/initrd.img")]);
         let arguments = self.model.kernel_arguments;
-        qemu.args(["-append", &format!("root=/dev/vda rw quiet mitigations=off net.ifnames=0 {arguments}")]);
+        qemu.args(["-append", &format!("root=/dev/vda rw quiet net.ifnames=0 {CHEAPER} {arguments}")]);
         // What the guest has flushed outlives a killed QEMU in this machine's page cache.
         qemu.args(["-drive", "file=disk.img,format=raw,if=virtio,cache=unsafe", "-device", "virtio-rng-pci"]);
         qemu.args(["-netdev", "tap,id=lan,ifname=tap0,script=no,downscript=no"]);
@@ -129,9 +141,9 @@ impl Vm {
         assert!(self.sh("kayak kubectl get service web").contains(ADDRESS));
     }
 
-    fn assert_nothing_restarted(&self) {
-        let pods: Value = serde_json::from_str(&self.sh("kayak kubectl get pods -A -o json")).unwrap();
-        crate::pivot::assert_nothing_restarted(&pods, &self.sh("kayak node logs controller-0 agent"));
+    fn pods_and_agent_log(&self) -> (Value, String) {
+        let pods = serde_json::from_str(&self.sh("kayak kubectl get pods -A -o json")).unwrap();
+        (pods, self.sh("kayak node logs controller-0 agent"))
     }
 
     /// Runs while a panic unwinds, so it must not panic itself.
@@ -148,6 +160,10 @@ impl Drop for Vm {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.print_diagnostics();
+            if std::env::var_os("KAYAK_KEEP_VM").is_some() {
+                eprintln!("the machine runs until QEMU is ended; log in with {:?}", self.ssh("sh"));
+                let _ = self.qemu.as_mut().map(|qemu| qemu.0.wait());
+            }
         }
         self.cut_power();
         // It does not exist if its copy failed.

@@ -12,8 +12,8 @@ use kayak_core::node::checkpoint::state::{LeaseMemory, Need, Own, Remote, Seen, 
 use kayak_core::node::{InstanceStatus, NodeConfig, Status};
 use kayak_cri::v1::Container;
 use kayak_cri::{CONTAINER_NAME, POD_NAME, POD_UID};
+use kayak_system::pace::timeout;
 use kube::api::Api;
-use tokio::time::timeout;
 
 use super::api;
 use crate::client::cluster;

@@ -26,7 +26,7 @@ use kayak_cri::v1::{Container, ContainerFilter};
 use kube::Client;
 use serde_json::Value;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::api::{self, FetchError};
 use super::node_pods;
@@ -35,6 +35,7 @@ use crate::client::runtime;
 use crate::status::StatusStore;
 #[cfg(fuzzing)]
 pub use fuzz::decode;
+use kayak_system::pace::timeout;
 use node_key::NodeKey;
 use saved::{Directories, SavedPod};
 

@@ -12,8 +12,8 @@ use hyper_util::rt::TokioIo;
 use kayak_core::base::chain::chain;
 use kayak_core::base::ports::ETCD_CLIENT_PORT;
 use kayak_core::render::component::etcd::peer_url;
+use kayak_system::pace::{self, timeout};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Response, Status, Streaming};
@@ -96,7 +96,7 @@ impl Client {
             let stream = kayak_resolver::connect(&server).await?;
             stream.set_nodelay(true).map(|()| TokioIo::new(stream))
         });
-        let endpoint = endpoint.connect_timeout(TIMEOUT);
+        let endpoint = endpoint.connect_timeout(pace::scaled(TIMEOUT));
         // Only tonic's own connector knows the path of a socket.
         let is_socket = url.starts_with("unix:");
         let channel =

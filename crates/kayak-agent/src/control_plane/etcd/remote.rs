@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use kayak_core::base::chain::chain;
 use kayak_core::node::MemberStatus;
-use tokio::time::timeout;
+use kayak_system::pace::timeout;
 
 use super::monitor::{member_status, voter_status};
 use super::{Client, Controllers, LocalMember};

@@ -12,8 +12,9 @@ use kayak_cri::v1::{
     Container, ContainerFilter, ContainerState, ContainerStatusRequest, StopContainerRequest,
 };
 use kayak_cri::{CONTAINER_NAME, RuntimeClient};
+use kayak_system::pace::timeout;
 use kube::Api;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::hook;
 use crate::client::cluster;

@@ -6,14 +6,14 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use kayak_core::node::FRONTEND_HOLDS;
+use kayak_system::pace;
 use rustix::net::sockopt::{set_ip_freebind, set_ipv6_freebind, set_socket_linger};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::Clients;
 use super::handover::Connection;
 use super::pool::{Picked, Pool, TrafficPolicy};
-use super::relay;
+use super::{Clients, relay};
 use crate::status::{FRONTEND, StatusStore};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -162,7 +162,7 @@ async fn connect_to_answering(
 
 /// Connects to a ready backend, or to the next one if that fails. Waits while a backend may become ready.
 async fn connect_to_ready(pool: &Pool, policy: TrafficPolicy) -> Option<(TcpStream, Picked)> {
-    let deadline = Instant::now() + FRONTEND_HOLDS;
+    let deadline = Instant::now() + pace::scaled(FRONTEND_HOLDS);
     let mut changes = pool.subscribe();
     loop {
         // First, so that a change during the look below is not missed.

@@ -225,6 +225,10 @@ impl Pool {
         }
     }
 
+    pub(super) fn has_ready_remote(&self) -> bool {
+        self.state.borrow().backends.iter().any(|backend| backend.is_ready() && !backend.is_local())
+    }
+
     pub(super) fn set_checkpoint(&self, active: bool) {
         self.state.send_modify(|state| state.checkpoint = active);
     }

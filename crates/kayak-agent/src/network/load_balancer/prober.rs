@@ -15,13 +15,18 @@ use super::pool::Pool;
 use crate::client::http_client::{self, Connection, HttpError, Response};
 use crate::client::runtime;
 use crate::client::tls::TlsClient;
-use crate::system::starvation;
+use crate::system::starvation::{self, Activity};
 
 /// The timeout for a new connection to a frontend when the old one leads to an instance that shuts down. Clients are
 /// sent there meanwhile.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(400);
 /// The timeout of the last check before a restart. A busy machine answers late.
 const LAST_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a check waits for an instance of this node that is busy, unless another controller is ready. Meanwhile the instance keeps
+/// its clients: their new handshakes and lists would only give it more to do.
+const BUSY_TIMEOUT: Duration = Duration::from_mins(2);
+/// Checks of a slow instance take at most a fifth of the time, with pauses up to this length.
+const LONGEST_PAUSE: Duration = Duration::from_secs(3);
 /// Checks that a restart does not repair.
 const DEPENDENCIES: &str = "exclude=etcd&exclude=etcd-readiness";
 /// The time between SIGTERM and SIGKILL for an instance that hangs.
@@ -47,15 +52,29 @@ pub(super) async fn run(
     let mut health = Health::new(policy);
     let (mut connection, mut last_ready) = (None, Instant::now());
     let (mut ready, mut timeout, mut established) = (false, policy.timeout, Established::Keep);
+    let (is_local, mut activity) = (!policy.is_frontend, Activity::default());
     loop {
         let started = Instant::now();
+        activity.mark();
         let result = {
-            let check = Check { address, is_frontend: policy.is_frontend, ready, timeout };
+            let longest = if is_local { BUSY_TIMEOUT } else { timeout };
+            let check = Check { address, is_frontend: policy.is_frontend, ready, timeout: longest };
             let check = prober.check(&check, &mut connection);
             tokio::pin!(check);
+            let mut last_work = Deadline::now();
             loop {
                 match tokio::time::timeout(policy.slow_after, &mut check).await {
                     Ok(result) => break result,
+                    Err(_)
+                        if is_local
+                            && !pool.has_ready_remote()
+                            && activity.has_worked(&prober.component, &id) =>
+                    {
+                        last_work = Deadline::now();
+                    }
+                    Err(_) if is_local && last_work.elapsed() >= timeout => {
+                        break CheckResult::NoAnswer(no_answer_within(timeout));
+                    }
                     Err(_) if ready => pool.set_ready(&id, Some(&no_answer_within(policy.slow_after))),
                     // Another backend may have become ready during this long check.
                     Err(_) if established == Established::Move => pool.move_connections(&id),
@@ -63,7 +82,13 @@ pub(super) async fn run(
                 }
             }
         };
-        let verdict = health.judge(result, started, Instant::now());
+        let is_silent = matches!(result, CheckResult::NoAnswer(_));
+        let rest =
+            if is_local && !is_silent { (4 * started.elapsed()).min(LONGEST_PAUSE) } else { Duration::ZERO };
+        // The time in which the instance worked is no silence.
+        let silent_since =
+            Instant::now().checked_sub(timeout).filter(|_| is_local).map_or(started, |it| it.max(started));
+        let verdict = health.judge(result, silent_since, Instant::now());
         pool.set_ready(&id, verdict.reason.as_deref());
         match verdict.established {
             Established::Keep => {}
@@ -78,7 +103,7 @@ pub(super) async fn run(
             (health, last_ready) = (Health::new(policy), Instant::now());
         }
         (ready, timeout, established) = (verdict.reason.is_none(), verdict.timeout, verdict.established);
-        tokio::time::sleep(verdict.pause).await;
+        tokio::time::sleep(verdict.pause.max(rest)).await;
     }
 }
 

@@ -14,8 +14,9 @@ use kayak_core::node::services::{
     Assignment, Endpoints, Facts, Host, Mode, Node, Service, approved_addresses, assign, publish_rules,
     published_udp,
 };
+use kayak_system::pace::timeout;
 use kube::api::{Api, Patch, PatchParams, PostParams};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::liveness::Liveness;
 use super::{Failure, RECHECK, TIMEOUT, machine, watch_services};

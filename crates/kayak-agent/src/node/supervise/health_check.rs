@@ -8,7 +8,7 @@ use kayak_core::base::chain::chain;
 use kayak_core::node::Health;
 use kayak_cri::v1::VersionRequest;
 use kayak_cri::{ConnectError, RuntimeClient};
-use tokio::time::timeout;
+use kayak_system::pace::timeout;
 
 use crate::client::http_client::{self, HttpError};
 

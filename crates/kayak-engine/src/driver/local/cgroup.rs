@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use fs_err::OpenOptions;
+use kayak_system::pace;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
@@ -132,7 +133,7 @@ impl Hierarchies {
 }
 
 async fn remove_directory(group: &Utf8Path) -> Result<(), LocalError> {
-    let deadline = Instant::now() + KILL;
+    let deadline = Instant::now() + pace::scaled(KILL);
     loop {
         match fs_err::remove_dir(group) {
             // The kernel removes an exited process from its group with a short delay, and without an event.
@@ -169,7 +170,7 @@ pub(crate) async fn kill_all(
     group: &str,
     find: impl Fn() -> Result<Vec<u32>, LocalError>,
 ) -> Result<(), LocalError> {
-    let deadline = Instant::now() + KILL;
+    let deadline = Instant::now() + pace::scaled(KILL);
     loop {
         let mut processes = Vec::new();
         for pid in find()? {

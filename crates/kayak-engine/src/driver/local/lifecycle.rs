@@ -7,6 +7,7 @@ use camino::Utf8PathBuf;
 use fs_err::OpenOptions;
 use kayak_core::base::paths::{MACHINE_NETWORK, VOLUMES_DIR};
 use kayak_core::plan::ContainerState;
+use kayak_system::pace;
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -284,7 +285,7 @@ impl Local {
             && let Some(process) = Process::open(pid)?
         {
             process.signal(Signal::TERM)?;
-            if !process.gone_by(Instant::now() + STOP).await? {
+            if !process.gone_by(Instant::now() + pace::scaled(STOP)).await? {
                 tracing::warn!(node = node.name, "killing the node: it did not stop in time");
             }
         }

@@ -101,6 +101,7 @@ pub fn cluster_comes_up_and_serves_a_page() {
     vm.sh("echo 'network: { publish: [eth0] }' >cluster.yaml");
     vm.step("kayak up -c cluster.yaml");
     vm.serve_example_page();
-    vm.assert_nothing_restarted();
+    let (pods, agent_log) = vm.pods_and_agent_log();
     vm.step("kayak down --yes");
+    crate::pivot::assert_nothing_restarted(&pods, &agent_log);
 }

@@ -7,8 +7,9 @@ use std::time::Instant;
 use kayak_engine::host::dirs::Dirs;
 
 use super::{Model, ROUTER, Vm};
-use crate::cluster::{KAYAK, empty_directory};
+use crate::cluster::{Cluster, KAYAK, empty_directory};
 use crate::measure::record;
+use crate::pivot::assert_nothing_restarted;
 use crate::registry::Process;
 use crate::{image, inventory, registries};
 
@@ -53,11 +54,18 @@ spec:
 "#;
 
 pub fn stock_machine_serves_its_page_after_a_power_cut() {
+    // Unpacks the images into the cache. Emulated, that takes seven minutes.
+    let unpacking = Cluster::new("e2e-vm", 4, "");
+    unpacking.kayak(&["up", "--config", unpacking.config(), "--until", "nodes"]);
+    drop(unpacking);
+    let [bundle, store, roots] = ["bundle", "store", "rootfs"].map(|name| Dirs::from_env().cache.join(name));
     let mut vm = Vm::new(
         &DEBIAN,
         &[
             (Path::new(KAYAK), "usr/local/bin/kayak"),
-            (Dirs::from_env().cache.join("bundle").as_std_path(), "root/.cache/kayak/bundle"),
+            (bundle.as_ref(), "root/.cache/kayak/bundle"),
+            (store.as_ref(), "root/.cache/kayak/store"),
+            (roots.as_ref(), "root/.cache/kayak/rootfs"),
             (&image::docker_archive("example/web:1"), "root/web.tar"),
             (Path::new(inventory::SCRIPT), "root/inventory.sh"),
         ],
@@ -72,7 +80,7 @@ pub fn stock_machine_serves_its_page_after_a_power_cut() {
     vm.sh(&format!("cat >cluster.yaml <<'END'\n{CONFIG}END"));
     vm.step("kayak up -c cluster.yaml");
     vm.serve_example_page();
-    vm.assert_nothing_restarted();
+    let after_up = vm.pods_and_agent_log();
 
     vm.sh(&format!("cat >>cluster.yaml <<'END'\n{REGISTRY}END"));
     vm.step("kayak up --config cluster.yaml");
@@ -96,6 +104,8 @@ pub fn stock_machine_serves_its_page_after_a_power_cut() {
     let after = resources(&vm);
     let changed: Vec<_> = before.symmetric_difference(&after).collect();
     assert!(changed.is_empty(), "{changed:#?}");
+    // Last, so that one run shows the other faults too.
+    assert_nothing_restarted(&after_up.0, &after_up.1);
 }
 
 fn start_registry(vm: &Vm) -> Process {
