@@ -91,7 +91,7 @@ pub struct Config {
     pub controllers: u32,
     /// Number of worker nodes.
     pub workers: u32,
-    /// Whether control-plane nodes run your pods. With `true`, the default, pods prefer workers, and those that need a
+    /// Whether control-plane nodes run your pods. With `true`, the default, pods prefer workers, and pods that need a
     /// controller, for example for their volume, run there. With `false`, only pods that tolerate the taint
     /// `node-role.kubernetes.io/control-plane` start on controllers.
     #[serde(skip_serializing_if = "Clone::clone")]
@@ -101,7 +101,7 @@ pub struct Config {
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(example = &"local")]
     pub driver: DriverName,
-    /// The machines that run the nodes, instead of this one. Each has its own `controllers` and `workers`.
+    /// The machines that run the nodes, instead of the local machine. Each has its own `controllers` and `workers`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub machines: Vec<MachineSettings>,
     /// Lets nodes on other machines join with a token from `kayak token create`. Needs `network.mode: host`.

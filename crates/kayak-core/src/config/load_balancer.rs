@@ -19,8 +19,8 @@ const MAX_ADDRESSES: usize = 256;
 pub struct LoadBalancerSettings {
     /// Gives addresses to Services without a `loadBalancerClass`. Disable it if you install MetalLB, for example.
     pub enabled: bool,
-    /// Free addresses of the nodes' network, one for each Service: `192.0.2.240-192.0.2.250`, a CIDR, or single ones.
-    /// Default: Services share the addresses of the nodes, or those of `network.publish`.
+    /// Free addresses of the nodes' network, one for each Service: `192.0.2.240-192.0.2.250`, a CIDR, or single
+    /// addresses. Default: Services share the addresses of the nodes, or of the interfaces in `network.publish`.
     pub addresses: Vec<String>,
 }
 

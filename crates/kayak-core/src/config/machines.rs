@@ -36,7 +36,7 @@ pub struct MachineSettings {
     /// `docker+ssh://[USER@]HOST[:PORT]`, `docker+unix://PATH`, `docker[:CONTEXT]` or `podman[:CONNECTION]`.
     #[schemars(example = "docker://192.0.2.10")]
     pub connect: String,
-    /// The address at which the other machines reach this one. Default: that of the host in `connect`.
+    /// The address at which the other machines reach this machine. Default: the address of the host in `connect`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(example = "192.0.2.10")]
     pub address: Option<IpAddr>,

@@ -33,7 +33,7 @@ pub struct Network {
     pub backend: NetworkBackend,
     /// DNS domain of the cluster.
     pub domain: String,
-    /// DNS servers for names outside the cluster. Default: those of the machine, at each start.
+    /// DNS servers for names outside the cluster. Default: the machine's servers, read at each start.
     #[schemars(example = serde_json::json!(["192.0.2.53"]))]
     pub nameservers: Option<Vec<IpAddr>>,
     /// HTTP proxy through which nodes pull images.
@@ -50,7 +50,7 @@ pub struct Network {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(example = 8473)]
     pub tunnel_port: Option<NonZeroU16>,
-    /// What kayak adds to the firewall of the machine, such as that of Docker, ufw or firewalld, while the cluster runs.
+    /// What kayak adds to the firewall of the machine, such as Docker's, ufw or firewalld, while the cluster runs.
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(example = &"open")]
     pub firewall: FirewallMode,

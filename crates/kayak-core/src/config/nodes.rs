@@ -12,16 +12,16 @@ use super::quantity::Quantity;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct NodeSettings {
-    /// Name of the node: `controller-0`, `controller-1`, …, `worker-0`, `worker-1`, … With `join: true`, also that of a node
-    /// that joined, for its labels and taints.
+    /// Name of the node: `controller-0`, `controller-1`, …, `worker-0`, `worker-1`, … With `join: true`, also the name
+    /// of a node that joined, for its labels and taints.
     #[schemars(example = "controller-0")]
     pub name: String,
     /// Labels of the Node object.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(example = serde_json::json!({ "example.com/disk": "ssd" }))]
     pub labels: BTreeMap<String, String>,
-    /// Taints of the Node object: they keep pods without a matching toleration off the node. If you
-    /// remove a taint here, also remove it with `kubectl taint`.
+    /// Taints of the Node object: they keep pods without a matching toleration off the node. A taint
+    /// that you remove here is removed from the node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub taints: Vec<Taint>,
     /// Directories and files of this machine to mount into the node. Pods use them as `hostPath` volumes.

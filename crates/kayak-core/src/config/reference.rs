@@ -126,7 +126,10 @@ fn type_of(schema: Subschema<'_>) -> String {
 
 fn plural(schema: Subschema<'_>) -> String {
     let name = type_of(schema);
-    format!("{name}{}", if name.ends_with('s') { "es" } else { "s" })
+    match name.split_once(" of ") {
+        Some((collection, items)) => format!("{collection}s of {items}"),
+        None => format!("{name}{}", if name.ends_with('s') { "es" } else { "s" }),
+    }
 }
 
 /// Joins the lines of a doc comment.
