@@ -231,7 +231,7 @@ async fn wait_for_demotion(client: &kube::Client, node: &str, timeout: Duration)
     let demoted = async {
         loop {
             let gone = await_condition(maps.clone(), CONTROLLERS_CONFIG_MAP, NoController(node));
-            match timeout(WATCH, gone).await {
+            match tokio::time::timeout(WATCH, gone).await {
                 Ok(Ok(_)) => return,
                 Ok(Err(error)) => {
                     tracing::debug!("failed to watch the list of controllers: {}", chain(&error));
@@ -242,7 +242,7 @@ async fn wait_for_demotion(client: &kube::Client, node: &str, timeout: Duration)
             }
         }
     };
-    let waited = timeout(timeout, demoted).await;
+    let waited = tokio::time::timeout(timeout, demoted).await;
     waited.map_err(|_| RemoteError::StillControls { node: node.into(), seconds: timeout.as_secs() })
 }
 
