@@ -24,7 +24,8 @@ FUZZ_SECONDS ?= 60
 BUNDLE_REPOSITORY ?= localhost:5000/kayak/bundle
 RELEASE_URL       ?= file://$(CURDIR)/dist
 RELEASE_PROFILE   ?= dist
-RELEASE_ADD_ONS   ?= local-path-provisioner,metrics-server,skipper
+# Only these add-ons, separated by commas, instead of all.
+RELEASE_ADD_ONS   ?=
 # Debian's packages that build for arm64.
 CROSS_RUST = cargo-web,rustc-web,libstd-rust-web-dev:arm64,coreutils,dash
 CROSS_C    = gcc,libc6-dev,gcc-aarch64-linux-gnu,libc6-dev-arm64-cross,libseccomp-dev:arm64
@@ -110,7 +111,7 @@ arm64: build target/cross-arm64 ## On amd64: binary and bundle for arm64, in tar
 	scripts/build-arm64 $(KAYAK) target/cross-arm64 target/arm64
 
 release: deps-release build ## The files of a release, in dist/
-	$(KAYAK) bundle build --add-ons $(RELEASE_ADD_ONS)
+	$(KAYAK) bundle build $(if $(RELEASE_ADD_ONS),--add-ons $(RELEASE_ADD_ONS),--all-add-ons)
 	CARGO_TARGET=$(CARGO_TARGET) RELEASE_PROFILE=$(RELEASE_PROFILE) RELEASE_URL=$(RELEASE_URL) \
 		BUNDLE_REPOSITORY=$(BUNDLE_REPOSITORY) scripts/release
 

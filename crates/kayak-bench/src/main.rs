@@ -1,6 +1,6 @@
 //! Measures kayak beside kubeadm, and tests it for hours. It is not shipped.
 //!
-//! `make bench` runs `compare` and `fleets`, `make soak` runs `soak` and `drills`. `ask-dns` runs in a pod.
+//! `make bench` runs `compare`, `make bench-fleets` runs `fleets`, `make soak` runs `soak` and `drills`. `ask-dns` runs in a pod.
 
 #![expect(unreachable_pub, reason = "a binary: `pub` here means what other modules use")]
 

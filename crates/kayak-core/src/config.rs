@@ -47,7 +47,8 @@ mod spaces;
 #[cfg(test)]
 mod tests;
 mod vip;
-pub use add_ons::{IngressSettings, MetricsSettings, StorageSettings};
+pub(crate) use add_ons::{ADD_ONS, AddOn};
+pub use add_ons::{IngressSettings, MetricsSettings, StorageSettings, add_on_names};
 pub use annotated::annotated;
 pub use authentication::{Authentication, Oidc};
 pub use backup::BackupSettings;

@@ -13,8 +13,6 @@ pub const LOCAL_PATH: &str = "local-path-provisioner";
 pub const METRICS_SERVER: &str = "metrics-server";
 pub const SKIPPER: &str = "skipper";
 
-/// The components that the configuration can enable and disable. Each has an image of the same name.
-pub const ADD_ONS: [&str; 3] = [LOCAL_PATH, METRICS_SERVER, SKIPPER];
 /// The default StorageClass.
 pub const STORAGE_CLASS: &str = "local-path";
 /// The APIService of metrics-server.

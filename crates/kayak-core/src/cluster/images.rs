@@ -2,8 +2,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::names::ADD_ONS;
-use crate::config::Config;
+use crate::config::{Config, add_on_names};
 
 /// The cluster's image references.
 ///
@@ -40,7 +39,7 @@ impl Images {
             coredns: image("coredns")?,
             flannel: image("flannel")?,
             pause: image("pause")?,
-            add_ons: ADD_ONS
+            add_ons: add_on_names()
                 .into_iter()
                 .map(|name| Ok((name.into(), image(name)?)))
                 .collect::<Result<_, E>>()?,
@@ -151,7 +150,7 @@ mod tests {
         let names = |name: &str| [format!("kayak.local/{name}:v1"), format!("kayak.local/{name}@sha256:a")];
         let present = ["kubernetes", "etcd", "coredns", "flannel", "pause"]
             .iter()
-            .chain(&ADD_ONS)
+            .chain(&add_on_names())
             .flat_map(|it| names(it))
             .collect();
         assert_eq!(b.missing(&present).len(), 8);

@@ -1,4 +1,4 @@
-//! Settings of storage, metrics and ingress.
+//! The add-ons, and their settings.
 
 use camino::Utf8PathBuf;
 use schemars::JsonSchema;
@@ -52,15 +52,31 @@ impl Default for MetricsSettings {
     }
 }
 
+/// A component that a setting enables.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AddOn {
+    LocalPath,
+    MetricsServer,
+    Skipper,
+}
+
+/// An add-on, the name of its workload, image and directory in `components/`, and whether a configuration enables it.
+type Row = (AddOn, &'static str, fn(&Config) -> bool);
+
+pub(crate) const ADD_ONS: [Row; 3] = [
+    (AddOn::LocalPath, LOCAL_PATH, |config| config.storage.enabled),
+    (AddOn::MetricsServer, METRICS_SERVER, |config| config.metrics.server),
+    (AddOn::Skipper, SKIPPER, |config| config.ingress.enabled),
+];
+
+pub fn add_on_names() -> [&'static str; ADD_ONS.len()] {
+    ADD_ONS.map(|(_, name, _)| name)
+}
+
 impl Config {
     /// Returns the names of the add-ons that are enabled.
     pub fn add_ons(&self) -> Vec<&'static str> {
-        let all = [
-            (LOCAL_PATH, self.storage.enabled),
-            (METRICS_SERVER, self.metrics.server),
-            (SKIPPER, self.ingress.enabled),
-        ];
-        all.into_iter().filter_map(|(name, enabled)| enabled.then_some(name)).collect()
+        ADD_ONS.into_iter().filter_map(|(_, name, is_enabled)| is_enabled(self).then_some(name)).collect()
     }
 }
 

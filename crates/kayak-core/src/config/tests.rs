@@ -201,7 +201,7 @@ fn examples_in_the_annotated_default_are_valid() {
 fn examples_in_the_reference_are_valid() {
     let text = reference();
     let blocks = text.split("```yaml\n").skip(1).filter_map(|rest| rest.split("```").next());
-    let examples: Vec<_> = blocks.filter(|block| !block.starts_with("volumeMounts:")).collect();
+    let examples: Vec<_> = blocks.collect();
     assert!(examples.len() > 5);
     for example in examples {
         let parsed = Config::parse(example);

@@ -5,9 +5,10 @@ use super::desired::Desired;
 use super::observed::{ObjectSeen, Observed, node_id};
 use super::phase::Skipped;
 use super::recover;
-use crate::base::names::{ADD_ONS, COREDNS};
+use crate::base::names::{COREDNS};
 use crate::cluster::{Cluster, Node};
 use crate::object::ObjectId;
+use crate::config::add_on_names;
 
 pub(super) fn of(desired: &Desired<'_>, seen: &Observed, core: &[&Node]) -> Vec<Skipped> {
     if recover::stays(desired) {
@@ -37,7 +38,7 @@ pub(super) fn absent_nodes<'a>(
 pub(super) fn can_hold(cluster: &Cluster, check: &Check) -> bool {
     let needs_network = match check {
         Check::NodeReady(_) | Check::PodsRestarted(_) => true,
-        Check::RolledOut(id) => id.name == COREDNS || ADD_ONS.contains(&id.name.as_str()),
+        Check::RolledOut(id) => id.name == COREDNS || add_on_names().contains(&id.name.as_str()),
         _ => false,
     };
     cluster.pod_network().is_some() || !needs_network

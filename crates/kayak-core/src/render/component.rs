@@ -27,6 +27,7 @@ use crate::base::ports::SCHEDULER_PORT;
 use crate::cluster::{Cluster, Node};
 use crate::object::Object;
 use crate::pki::{KeyStore, MissingKey};
+use crate::config::{ADD_ONS, AddOn};
 
 /// The self-hosted control plane, in start order.
 pub fn control_plane(cluster: &Cluster, keys: &KeyStore) -> Result<Vec<Component>, MissingKey> {
@@ -84,15 +85,14 @@ pub fn self_hosted(cluster: &Cluster, keys: &KeyStore) -> Result<Vec<Component>,
 
 /// The add-ons that are enabled, each with its other objects.
 pub fn add_ons(cluster: &Cluster, keys: &KeyStore) -> Result<Vec<(Component, Vec<Object>)>, MissingKey> {
-    let (images, mut all) = (&cluster.images.add_ons, Vec::new());
-    if let Some(image) = images.get(LOCAL_PATH) {
-        all.push((local_path::component(cluster, image, keys)?, local_path::objects()));
-    }
-    if let Some(image) = images.get(METRICS_SERVER) {
-        all.push((metrics_server::component(image, keys)?, metrics_server::objects(keys)?));
-    }
-    if let Some(image) = images.get(SKIPPER) {
-        all.push((skipper::component(image, keys)?, skipper::objects()));
+    let mut all = Vec::new();
+    for (add_on, name, _) in ADD_ONS {
+        let Some(image) = cluster.images.add_ons.get(name) else { continue };
+        all.push(match add_on {
+            AddOn::LocalPath => (local_path::component(cluster, image, keys)?, local_path::objects()),
+            AddOn::MetricsServer => (metrics_server::component(image, keys)?, metrics_server::objects(keys)?),
+            AddOn::Skipper => (skipper::component(image, keys)?, skipper::objects()),
+        });
     }
     Ok(all)
 }

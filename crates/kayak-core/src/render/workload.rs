@@ -49,7 +49,7 @@ pub fn static_pod(component: &Component) -> Value {
     // New CAs change the manifest too, and the mirror pod shows every change.
     pod["metadata"]["annotations"] =
         json!({ "kayak/inputs": inputs(component), "kayak/spec": digest(&spec) });
-    // For these fields the agent restarts the container (`kayak-agent/src/etcd/restart.rs`). Others need a new pod.
+    // For these fields the agent restarts the container (`kayak-agent/src/control_plane/etcd/restart.rs`). Others need a new pod.
     for field in ["image", "command", "args", "env"] {
         spec["containers"][0][field].take();
     }

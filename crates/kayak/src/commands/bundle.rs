@@ -4,8 +4,7 @@ use std::time::Instant;
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_bundle::registry::{Access, Artifact, Login, Reference, RegistryError, Transfer};
 use kayak_bundle::{Bundle, Catalog, Options, architecture, build};
-use kayak_core::base::names::ADD_ONS;
-use kayak_core::config::Config;
+use kayak_core::config::{Config, add_on_names};
 use kayak_engine::driver::Cause;
 use serde_json::json;
 
@@ -26,8 +25,11 @@ pub enum BundleCommand {
         #[arg(long, value_name = "MINOR")]
         kubernetes: Option<String>,
         /// The add-ons to build; without a value none. `kayak up` builds those that a cluster needs
-        #[arg(long, value_name = "NAME", num_args = 0.., value_delimiter = ',', value_parser = ADD_ONS, default_values = Config::default().add_ons())]
+        #[arg(long, value_name = "NAME", num_args = 0.., value_delimiter = ',', value_parser = add_on_names(), default_values = Config::default().add_ons())]
         add_ons: Vec<String>,
+        /// Build all add-ons
+        #[arg(long, conflicts_with = "add_ons")]
+        all_add_ons: bool,
         /// Build for machines of this architecture, and export the bundle for `kayak bundle import` there
         ///
         /// Needs Debian's cross compiler, and a static libseccomp of that architecture where `pkg-config` finds it. This machine's
@@ -108,7 +110,8 @@ impl RegistryArgs {
 pub fn run(cx: &Context, command: BundleCommand) -> Result<ExitCode, CommandError> {
     let directory = Options::in_cache(&cx.dirs.cache).bundle;
     match command {
-        BundleCommand::Build { jobs, kubernetes, add_ons, architecture, to } => {
+        BundleCommand::Build { jobs, kubernetes, add_ons, all_add_ons, architecture, to } => {
+            let add_ons = if all_add_ons { add_on_names().map(str::to_owned).into() } else { add_ons };
             let (start, progress) = (Instant::now(), Progress::new(cx.output));
             let place = match architecture {
                 Some(architecture) => {

@@ -170,11 +170,11 @@ const ALONE_SOAK: Scenarios<fn()> = scenarios![
     interrupted_runs::down_removes_everything_after_killed_runs,
     // `six_nodes::faults::partitioned_leader_…`, with IPv4.
     virtual_address::ipv6_virtual_address_moves_when_its_agent_or_node_ends,
-    // `kayak-agent/src/load_balancer/health.rs` says when an instance may hang.
+    // `kayak-agent/src/network/load_balancer/health.rs` says when an instance may hang.
     pivot::busy_machine_restarts_no_component,
     // `kayak-engine/tests/simulator/slow_machine.rs`.
     pivot::slow_machine_needs_one_up_and_restarts_nothing,
-    // `kayak-core/src/checkpoint/reserve.rs` says when room is reserved.
+    // `kayak-core/src/node/checkpoint/reserve.rs` says when room is reserved.
     power_loss::full_node_keeps_all_pods_after_a_power_loss,
     // `machines::laptop_manages_…` enables a cluster, and boots a machine.
     boot::enabled_cluster_starts_at_boot,
@@ -187,28 +187,28 @@ const ALONE_SOAK: Scenarios<fn()> = scenarios![
 const ONE_NODE_SOAK: Scenarios<stage::OnCluster> = scenarios![
     // `kayak-core/tests/planning/one_node.rs`, and `recovery::recover_restores_…` for the command.
     repairs::deleted_node_is_registered_again,
-    // `kayak-core/tests/checkpoints/user_pods.rs`, and unit tests in `kayak-agent/src/checkpoint/user_pods`.
+    // `kayak-core/tests/checkpoints/user_pods.rs`, and unit tests in `kayak-agent/src/control_plane/checkpoint/user_pods`.
     checkpoints::marked_pods_run_without_an_api_and_cluster_recovers,
     // `control_plane::clients_lose_no_request_while_etcd_gets_a_new_flag` restarts the member in the same way.
     upgrade::etcd_gets_a_new_image_without_a_lost_request,
     // The scenarios of `make soak PART=upgrades` rehearse without a finding.
     upgrade::rehearsal_reports_what_the_api_server_cannot_read,
-    // `status::hung_api_is_reported_and_node_commands_work_without_it`, and unit tests in `kayak-engine/src/status`.
+    // `status::hung_api_is_reported_and_node_commands_work_without_it`, and unit tests in `kayak-engine/src/health/status`.
     status::status_answers_although_a_node_hangs,
-    // Unit tests in `kayak-engine/src/webhooks.rs`.
+    // Unit tests in `kayak-engine/src/health/webhooks.rs`.
     status::cluster_starts_although_a_webhook_rejects_everything,
-    // `repairs::status_names_the_command_that_repairs_each_workload`, and unit tests in `kayak-core/src/cause.rs`.
+    // `repairs::status_names_the_command_that_repairs_each_workload`, and unit tests in `kayak-core/src/health/cause.rs`.
     repairs::revert_repairs_workloads_without_a_good_revision,
-    // `power_loss::bad_rollout_…`, and unit tests in `kayak-agent/src/checkpoint/store`.
+    // `power_loss::bad_rollout_…`, and unit tests in `kayak-agent/src/control_plane/checkpoint/store`.
     power_loss::node_recovers_with_damaged_files_and_without_control_plane_pods,
-    // `kayak-engine/src/keystore/tests.rs` interrupts the rotation at every file.
+    // `kayak-engine/src/store/keystore/tests.rs` interrupts the rotation at every file.
     certificates::old_credentials_are_refused_after_all_keys_were_replaced,
 ];
 
 const OWN_CLUSTER_SOAK: Scenarios<fn()> = scenarios![
     // `tests/simulator` changes every setting, and `control_plane::` and `node::` some on a real node.
     settings::settings_take_effect,
-    // Unit tests in `kayak-core/src/disk.rs`, and in `disk.rs` and `volumes.rs` of kayak-agent.
+    // Unit tests in `kayak-core/src/node/disk.rs`, and in `disk.rs` and `volumes.rs` of kayak-agent.
     disks::full_disk_is_named_and_stops_no_control_plane,
     // `six_nodes::nodes::up_ends_…` checks the taint of controllers.
     settings::first_worker_strands_no_volume,
@@ -224,7 +224,7 @@ const OWN_CLUSTER_SOAK: Scenarios<fn()> = scenarios![
     joining::joined_controller_restarts_is_demoted_and_removed_when_dead,
     // `tests/simulator/recovery.rs`, and `kayak-core/tests/planning/recovery.rs`.
     joining::cluster_continues_without_a_lost_controller_that_had_joined,
-    // `kayak-core/src/join/takeover.rs` renders the successor's cluster, and says which machine manages it.
+    // `kayak-core/src/render/invitation/takeover.rs` renders the successor's cluster, and says which machine manages it.
     takeover::controllers_take_over_from_a_lost_first_machine,
     // `tests/simulator` moves one node.
     takeover::controllers_that_joined_move_to_other_addresses,
@@ -235,7 +235,7 @@ const OWN_CLUSTER_SOAK: Scenarios<fn()> = scenarios![
     applications::addresses_of_services_are_announced_on_the_lan,
     // `pivot::second_up_changes_nothing` reads a configuration from standard input.
     terraform::module_creates_changes_and_removes_a_cluster,
-    // Unit tests in `kayak-core/src/registry.rs` check the files of kubelet and containerd.
+    // Unit tests in `kayak-core/src/render/registry.rs` check the files of kubelet and containerd.
     registries::images_are_pulled_from_private_registry,
 ];
 
@@ -268,7 +268,7 @@ const SIX_NODE_CHANGES_SOAK: Scenarios<stage::OnCluster> = scenarios![
     six_nodes::settings::clients_are_answered_while_every_part_gets_new_settings,
     // The same on one node.
     control_plane::clients_lose_no_request_while_etcd_gets_a_new_flag,
-    // `kayak-engine/src/keystore/tests.rs` interrupts the rotation at every file.
+    // `kayak-engine/src/store/keystore/tests.rs` interrupts the rotation at every file.
     certificates::old_credentials_are_refused_after_all_keys_were_replaced,
     // The same on one node.
     certificates::cluster_resumes_after_its_certificates_expired,
@@ -316,7 +316,7 @@ const UPGRADES_SOAK: Scenarios<fn()> = scenarios![
     upgrade::one_node_gets_each_minor_version_and_returns,
     // The planner's tests have several nodes, and `tests/simulator` interrupts upgrades.
     upgrade::controllers_get_each_minor_version_and_return,
-    // `kayak-core/src/join/mod.rs` renders the member's manifest.
+    // `kayak-core/src/render/invitation.rs` renders the member's manifest.
     upgrade::controller_that_joined_gets_a_new_image_of_etcd,
 ];
 

@@ -15,7 +15,7 @@ fn example(name: &str, image: &str) -> String {
 }
 
 pub fn prometheus_scrapes_all_components(cluster: &Cluster) {
-    let tests = format!("{REPOSITORY}/crates/kayak-core/src/monitoring/alerts_test.yaml");
+    let tests = format!("{REPOSITORY}/crates/kayak-core/src/render/monitoring/alerts_test.yaml");
     succeed(Command::new(file("promtool")).args(["test", "rules", &tests]));
     assert_eq!(
         std::fs::read_to_string(tests).unwrap().matches("alertname=").count(),

@@ -1,4 +1,4 @@
-//! Compares connections through the load balancer with direct ones. docs/balancer.md has the results.
+//! Compares connections through the load balancer with direct ones. docs/measurements.md has the results.
 //!
 //! ```text
 //! cargo test --release --workspace --lib load_balancer::tests::measure -- --ignored --nocapture
