@@ -124,11 +124,11 @@ target/ufw: | deps
 target/nft-%: | deps
 	scripts/unpack-packages $* nftables $@
 
-target/vm: | deps
+target/vm: scripts/build-vm | deps
 	scripts/install-deps qemu-system-x86
 	scripts/build-vm $@
 
-target/vm-arm64: | deps
+target/vm-arm64: scripts/build-vm-arm64 | deps
 	scripts/install-deps qemu-system-arm qemu-user-static kmod xz-utils
 	scripts/build-vm-arm64 $@
 

@@ -30,16 +30,19 @@ fn imports(source: &str) -> BTreeSet<String> {
         Some(list) => list.split('}').next().unwrap().split(',').collect(),
         None => vec![rest],
     });
-    let first_word = |path: &str| path.trim().split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap().to_owned();
+    let first_word =
+        |path: &str| path.trim().split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap().to_owned();
     paths.map(first_word).collect()
 }
 
 #[test]
 fn modules_are_documented_and_import_only_earlier_ones() {
     for name in CRATES {
-        let (layers, root) = (documented_modules(name), Path::new(ROOT).join("crates").join(name).join("src"));
+        let (layers, root) =
+            (documented_modules(name), Path::new(ROOT).join("crates").join(name).join("src"));
         for path in sources(&root) {
-            let parts: Vec<_> = path.strip_prefix(&root).unwrap().iter().map(|part| part.to_str().unwrap()).collect();
+            let parts: Vec<_> =
+                path.strip_prefix(&root).unwrap().iter().map(|part| part.to_str().unwrap()).collect();
             let parts: Vec<_> = parts.iter().map(|part| part.trim_end_matches(".rs")).collect();
             if parts.iter().any(|part| ["lib", "main", "tests", "testing", "real"].contains(part)) {
                 continue;

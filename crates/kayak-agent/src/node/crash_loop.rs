@@ -17,6 +17,7 @@ use kayak_cri::v1::{
     RemoveContainerRequest, StopPodSandboxRequest,
 };
 use kayak_cri::{POD_NAME, POD_NAMESPACE, POD_UID, RuntimeClient};
+use kayak_system::pace;
 use tokio::time::{Instant, sleep};
 
 use crate::client::runtime::{self, RuntimeError};
@@ -40,7 +41,7 @@ pub(crate) async fn run() {
         let Err(error) = follow().await;
         // The supervisor reports a runtime that is down.
         tracing::debug!("failed to look for crashed containers: {}", chain(&error));
-        sleep(POLL).await;
+        sleep(pace::scaled(POLL)).await;
     }
 }
 
@@ -56,11 +57,11 @@ async fn follow() -> Result<std::convert::Infallible, RuntimeError> {
         let key = |pod: &Crashed| (pod.sandbox.clone(), pod.containers.last().cloned());
         since.retain(|known, _| crashed.iter().any(|pod| key(pod) == *known));
         for pod in crashed {
-            if since.entry(key(&pod)).or_insert_with(Instant::now).elapsed() >= PAUSE {
+            if since.entry(key(&pod)).or_insert_with(Instant::now).elapsed() >= pace::scaled(PAUSE) {
                 restart(&mut runtime, pod).await?;
             }
         }
-        sleep(POLL).await;
+        sleep(pace::scaled(POLL)).await;
     }
 }
 

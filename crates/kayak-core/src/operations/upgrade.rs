@@ -10,16 +10,16 @@ use serde_json::Value;
 
 use crate::base::format::FORMAT;
 use crate::base::names::{
-    CONTAINERD, COREDNS, ETCD, FLANNEL, KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_PROXY,
-    KUBE_SCHEDULER, KUBELET,
+    CONTAINERD, COREDNS, ETCD, FLANNEL, KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_PROXY, KUBE_SCHEDULER,
+    KUBELET,
 };
 use crate::base::paths::MANIFEST_DIR;
 use crate::base::version::minor;
 use crate::cluster::{Cluster, Images};
+use crate::config::add_on_names;
 use crate::health::preflight::Finding;
 use crate::node::disk::Disk;
 use crate::plan::{Fact, Plan, Step};
-use crate::config::add_on_names;
 
 pub use check::DeprecatedApi;
 
@@ -113,7 +113,8 @@ fn changes(running: &BTreeMap<String, BTreeSet<String>>, images: &Images, contai
     let change = |(component, to): (&'static str, &str)| {
         Some(Change { component, from: running.get(component)?.clone(), to: to.to_owned() })
     };
-    let add_ons = add_on_names().into_iter().filter_map(|name| Some((name, version(images.add_ons.get(name)?))));
+    let add_ons =
+        add_on_names().into_iter().filter_map(|name| Some((name, version(images.add_ons.get(name)?))));
     all.into_iter().chain(add_ons).filter_map(change).collect()
 }
 

@@ -8,8 +8,8 @@ use crate::base::names::{
     FLANNEL, KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_PROXY, KUBE_SCHEDULER, METRICS_API,
     MONITORING_ACCOUNT, NETWORK_POLICY_WARNING, STORAGE_CLASS, WORKERS_POLICY,
 };
-use crate::object::ObjectId;
 use crate::config::add_on_names;
+use crate::object::ObjectId;
 
 /// Removes what the user named: first the pods, while the kubelet can end them, then a controller's vote, then the
 /// node, then its objects.
@@ -61,7 +61,8 @@ pub fn is_optional(id: &ObjectId) -> bool {
     if is_of_users(id) {
         return id.kind == "ServiceAccount" && name == MONITORING_ACCOUNT;
     }
-    !["Namespace", "Node"].contains(&id.kind.as_str()) && (add_on_names().contains(&name) || others.contains(&name))
+    !["Namespace", "Node"].contains(&id.kind.as_str())
+        && (add_on_names().contains(&name) || others.contains(&name))
 }
 
 fn is_of_users(id: &ObjectId) -> bool {

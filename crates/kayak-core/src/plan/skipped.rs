@@ -5,10 +5,10 @@ use super::desired::Desired;
 use super::observed::{ObjectSeen, Observed, node_id};
 use super::phase::Skipped;
 use super::recover;
-use crate::base::names::{COREDNS};
+use crate::base::names::COREDNS;
 use crate::cluster::{Cluster, Node};
-use crate::object::ObjectId;
 use crate::config::add_on_names;
+use crate::object::ObjectId;
 
 pub(super) fn of(desired: &Desired<'_>, seen: &Observed, core: &[&Node]) -> Vec<Skipped> {
     if recover::stays(desired) {

@@ -25,9 +25,9 @@ use crate::base::names::{
 };
 use crate::base::ports::SCHEDULER_PORT;
 use crate::cluster::{Cluster, Node};
+use crate::config::{ADD_ONS, AddOn};
 use crate::object::Object;
 use crate::pki::{KeyStore, MissingKey};
-use crate::config::{ADD_ONS, AddOn};
 
 /// The self-hosted control plane, in start order.
 pub fn control_plane(cluster: &Cluster, keys: &KeyStore) -> Result<Vec<Component>, MissingKey> {

@@ -12,13 +12,14 @@ use kayak_core::node::checkpoint::state::{LeaseMemory, Need, Own, Remote, Seen, 
 use kayak_core::node::{InstanceStatus, NodeConfig, Status};
 use kayak_cri::v1::Container;
 use kayak_cri::{CONTAINER_NAME, POD_NAME, POD_UID};
-use kayak_system::pace::timeout;
+use kayak_system::pace::{self, timeout};
 use kube::api::Api;
 
 use super::api;
 use crate::client::cluster;
 use crate::client::runtime::running_system_containers;
 use crate::status::StatusStore;
+use crate::system::starvation;
 
 pub(super) const API_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -69,6 +70,22 @@ impl NodeView {
             }
         };
         self.containers.iter().flatten().filter(of_component).map(instance).collect()
+    }
+
+    /// Whether an instance of a component that has been missed for that long is only short of CPU time.
+    pub(super) async fn has_starved(&self, component: &str, missed: Duration) -> bool {
+        for instance in self.instances(component) {
+            if let Some(pid) = starvation::instance_process(component, &instance.of.uid)
+                && starvation::is_starved(
+                    pid,
+                    Instant::now().checked_sub(missed).unwrap_or_else(Instant::now),
+                )
+                .await
+            {
+                return true;
+            }
+        }
+        false
     }
 
     /// Returns the id of the checkpoint's container.
@@ -157,8 +174,8 @@ async fn remote_leader(config: &NodeConfig, component: &str, memory: &mut LeaseM
     memory.see(&config.name, spec.holder_identity.as_deref(), &renewal, now())
 }
 
-/// Returns the time since the first call, by a clock that never goes back.
+/// Returns the time since the first call, by a clock that never goes back, and that is slower on a slow processor.
 pub(super) fn now() -> Duration {
     static START: OnceLock<Instant> = OnceLock::new();
-    START.get_or_init(Instant::now).elapsed()
+    START.get_or_init(Instant::now).elapsed() / pace::slowness()
 }

@@ -39,7 +39,7 @@ spec:
         command: [sh, -c, "trap exit TERM; echo started | busybox tee -a /nas/log >>/data/index.html; busybox sync; httpd -f -p 8080 -h /data & wait"]
         lifecycle: { preStop: { exec: { command: [sh, -c, "echo stopped >>/nas/log"] } } }
         volumeMounts: [{ name: data, mountPath: /data }, { name: nas, mountPath: /nas }]
-      volumes: [{ name: nas, nfs: { server: 192.0.2.10, path: /srv/nas } }]
+      volumes: [{ name: nas, nfs: { server: 198.51.100.2, path: /srv/nas } }]
   volumeClaimTemplates:
   - metadata: { name: data }
     spec: { accessModes: [ReadWriteOnce], resources: { requests: { storage: 1Gi } } }
@@ -73,7 +73,7 @@ pub fn stock_machine_serves_its_page_after_a_power_cut() {
     let _registry = start_registry(&vm);
     vm.boot();
     vm.sh("systemctl is-system-running --wait || { systemctl --failed; false; }");
-    vm.sh("ufw allow 22/tcp; ufw allow 2049/tcp; ufw --force enable");
+    vm.sh("ufw allow 22/tcp; ufw --force enable");
     assert_is_stock(&vm);
     let before = resources(&vm);
 
