@@ -2,8 +2,10 @@
 
 use std::fs::{File, Permissions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
+
+use tempfile::{Builder, NamedTempFile};
 
 const SUFFIX: &str = ".unfinished";
 
@@ -14,21 +16,34 @@ pub fn write(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
 
 /// The same with a function that fills the new file. After an error the old file is still there.
 pub fn replace(path: &Path, mode: u32, fill: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
-    let directory = path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
-    // Readers of directories, such as the kubelet, skip hidden files.
-    let prefix = format!(".{}.", path.file_name().unwrap_or_default().display());
-    let write = || {
-        let mut new = tempfile::Builder::new().prefix(&prefix).suffix(SUFFIX).tempfile_in(directory)?;
+    put(path, |builder, directory| {
+        let mut new = builder.tempfile_in(directory)?;
         // Only keeps `remove_abandoned` of other processes away, so a file system without locks is fine.
         let _ = new.as_file().try_lock();
         new.as_file().set_permissions(Permissions::from_mode(mode))?;
         fill(new.as_file_mut())?;
-        new.as_file().sync_all()?;
-        new.persist(path)?;
+        new.as_file().sync_all().map(|()| new)
+    })
+}
+
+/// Replaces a file or a link at `path` by a symbolic link.
+pub fn link(path: &Path, target: &Path) -> io::Result<()> {
+    put(path, |builder, directory| builder.make_in(directory, |new| symlink(target, new)))
+}
+
+fn put<F>(
+    path: &Path,
+    create: impl FnOnce(&Builder<'_, '_>, &Path) -> io::Result<NamedTempFile<F>>,
+) -> io::Result<()> {
+    let directory = path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
+    // Readers of directories, such as the kubelet, skip hidden files.
+    let prefix = format!(".{}.", path.file_name().unwrap_or_default().display());
+    let put = || {
+        create(Builder::new().prefix(&prefix).suffix(SUFFIX), directory)?.persist(path)?;
         remove_abandoned(directory, &prefix);
         sync_directory(directory)
     };
-    write().map_err(|error| {
+    put().map_err(|error| {
         io::Error::new(error.kind(), format!("failed to write `{}`: {error}", path.display()))
     })
 }

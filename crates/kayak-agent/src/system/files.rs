@@ -5,7 +5,6 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use fs_err as fs;
-use fs_err::os::unix::fs::symlink;
 use kayak_system::durable;
 use serde::de::DeserializeOwned;
 
@@ -50,10 +49,7 @@ pub(crate) fn write_in_place(path: &Path, content: &[u8]) -> io::Result<()> {
 
 /// Creates or replaces the symbolic link at `path`.
 pub(crate) fn link(path: &Path, target: &Path) -> io::Result<()> {
-    let temporary = temporary_path(path);
-    remove(&temporary)?;
-    symlink(target, &temporary)?;
-    fs::rename(&temporary, path)
+    durable::link(path, target)
 }
 
 /// Removes the file, the link or the directory with its content, if it exists.

@@ -13,6 +13,7 @@ use kayak_core::render::assets::{
     Assets, AssetsError, CLUSTER_FILE, Content, Edited, KUBECONFIG, RENDERED, Rendered, SUPER_KUBECONFIG,
     is_secret,
 };
+use kayak_system::durable::sync_directory;
 
 /// The name of every file until it is complete. It is in the top directory, where no asset or edit is expected, and always
 /// the same, so that the next run replaces it.
@@ -38,11 +39,14 @@ impl Write {
     /// Makes the change atomically.
     pub fn carry_out(&self, dir: &Utf8Path) -> io::Result<()> {
         let path = dir.join(&self.path);
-        create_private(path.parent().unwrap_or(dir))?;
+        let parent = path.parent().unwrap_or(dir);
+        create_private(parent)?;
         match &self.content {
-            Some(content) => write_content(dir, &path, content, is_secret(&self.path)),
-            None => fs::remove_file(&path),
+            Some(content) => write_content(dir, &path, content, is_secret(&self.path))?,
+            None => fs::remove_file(&path)?,
         }
+        // The order of the changes must hold after a power loss, too.
+        sync_directory(parent.as_ref())
     }
 }
 

@@ -100,7 +100,8 @@ impl Directory {
             FileContent::Regular { bytes, mode } => fill(create(*mode)?, &mut bytes.as_slice())?,
             FileContent::CopyOf(source) => fill(create(0o600)?, &mut fs_err::File::open(source)?)?,
         }
-        Ok(renameat(&parent, PARTIAL, &parent, name)?)
+        renameat(&parent, PARTIAL, &parent, name)?;
+        Ok(rustix::fs::fsync(&parent)?)
     }
 
     fn create_directory(&self, path: &Utf8Path) -> io::Result<OwnedFd> {

@@ -11,6 +11,7 @@ use kayak_core::plan::{Observed, Plan, Step, Violation, lint};
 use kayak_engine::cluster::ClusterHandle;
 use kayak_engine::reconcile::shutdown;
 use kayak_engine::store::asset_dir;
+use kayak_system::durable;
 
 use crate::args::{RunArgs, StopArgs};
 use crate::context::{Context, block_on};
@@ -119,9 +120,7 @@ impl Queue {
                 _ => Ok(()),
             };
         }
-        let next = self.0.with_extension("new");
-        fs_err::write(&next, serde_json::json!(nodes).to_string())?;
-        fs_err::rename(&next, &self.0)
+        durable::write(self.0.as_ref(), serde_json::json!(nodes).to_string().as_bytes(), 0o644)
     }
 }
 
