@@ -3,3 +3,4 @@
 pub mod atomic_write;
 pub mod boot;
 pub mod invoking_user;
+mod systemd;

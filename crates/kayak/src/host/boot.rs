@@ -2,13 +2,15 @@
 
 use std::fs::Permissions;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::fs::PermissionsExt as _;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_core::render::boot::{Boot, Init};
 use kayak_engine::driver::machines::REPLICA;
 use kayak_engine::host::dirs::Dirs;
+use kayak_system::durable;
 
+use super::systemd;
 use crate::host::atomic_write::{self, FileError};
 
 const OWN_PROGRAM: &str = "/proc/self/exe";
@@ -66,7 +68,18 @@ impl Unit {
             replace_link(&file, &link)?;
             written.push(link);
         }
+        if let Some(Err(error)) = self.in_systemd().map(|unit| systemd::adopt(&unit)) {
+            tracing::warn!(
+                "run `kayak stop` before the next shutdown, at which the service will not end pods: {error}"
+            );
+        }
         Ok(written)
+    }
+
+    /// Returns the unit's name, if this is a service of the running systemd.
+    fn in_systemd(&self) -> Option<String> {
+        let runs = self.init == Init::Systemd && running_init() == Some(Init::Systemd);
+        self.file().file_name().filter(|_| runs).map(str::to_owned)
     }
 
     fn file(&self) -> Utf8PathBuf {
@@ -127,8 +140,14 @@ pub fn remove_units(dirs: &Dirs, cluster: &str) -> Result<Vec<Utf8PathBuf>, Unit
         // The link first: init systems report dangling links at boot.
         for path in [unit.link(), unit.file()] {
             if existing(fs_err::remove_file(&path))?.is_some() {
+                durable::sync_directory(atomic_write::parent(&path).as_ref())?;
                 removed.push(path);
             }
+        }
+        if removed.contains(&unit.file())
+            && let Some(Err(error)) = unit.in_systemd().map(|unit| systemd::forget(&unit))
+        {
+            tracing::warn!("systemd shows the removed service until the next boot: {error}");
         }
     }
     Ok(removed)
@@ -149,10 +168,5 @@ fn existing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 fn replace_link(target: &Utf8Path, link: &Utf8Path) -> Result<(), UnitError> {
     let directory = atomic_write::parent(link);
     fs_err::create_dir_all(directory)?;
-    let replace = || -> io::Result<()> {
-        let new = tempfile::Builder::new().make_in(directory, |path| symlink(target, path))?;
-        new.persist(link)?;
-        Ok(())
-    };
-    Ok(replace().map_err(|source| FileError::Write { path: link.to_owned(), source })?)
+    Ok(durable::link(link.as_ref(), target.as_ref())?)
 }

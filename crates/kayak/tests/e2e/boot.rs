@@ -22,6 +22,11 @@ pub fn enabled_cluster_starts_at_boot() {
     assert_eq!(added, BTreeSet::from([unit.clone(), link]));
     machine.run(&["systemd-analyze", "verify", "--man=no", &unit]);
     assert!(machine.kayak(&["--output", "json", "enable"]).contains(r#""written":[]"#));
+    assert_eq!(
+        machine.run(&["systemctl", "is-active", UNIT]).trim(),
+        "active",
+        "the first shutdown stops it"
+    );
 
     machine.reboot();
     assert_eq!(machine.run(&["systemctl", "is-active", UNIT]).trim(), "active");
@@ -34,8 +39,14 @@ pub fn enabled_cluster_starts_at_boot() {
     machine.kayak(&["disable"]);
     assert_eq!(machine.files(), before, "nothing starts the cluster at the next boot");
 
+    machine.kayak(&["resume"]);
+    machine.kayak(&["enable"]);
+    machine.kayak(&["disable"]);
+    kubectl(&machine, &["get", "configmap", "kept"]);
+
     machine.kayak(&["enable"]);
     machine.kayak(&["down", "--yes"]);
+    assert_eq!(machine.run(&["systemctl", "list-units", "--all", "--no-legend", "kayak-*"]), "");
     assert_eq!(machine.files(), before, "`down` disables the cluster");
     assert_eq!(machine.run(&["find", "/srv/kayak", "-maxdepth", "1", "-name", "state"]), "");
 }
