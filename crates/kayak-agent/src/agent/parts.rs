@@ -40,9 +40,7 @@ impl Agent {
         runner.part("NAT exemption", Some(config.clone()), |config, status| {
             nat_exemption::run(config, peers, status)
         });
-        runner.part("disk reserve", Some(config.controller.is_some()), |is_controller, _| {
-            disk::keep_reserve(is_controller)
-        });
+        runner.part("disk reserve", Some(config.controller.is_some()), disk::keep_reserve);
     }
 
     pub(super) fn start_after_preparation(&mut self, config: &NodeConfig) {

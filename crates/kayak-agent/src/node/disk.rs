@@ -16,6 +16,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::node::pods;
+use crate::status::StatusStore;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// One part of the reserve: enough for a new log file of etcd, or for the pod that deletes a volume.
@@ -39,13 +40,14 @@ pub(crate) fn measure(directory: &Path) -> io::Result<Disk> {
     })
 }
 
-pub(crate) async fn keep_reserve(is_controller: bool) {
+pub(crate) async fn keep_reserve(is_controller: bool, status_store: StatusStore) {
     let size = if is_controller { 4 * PART } else { PART };
     let (mut had_space_at, mut last_error) = (Instant::now(), None);
     loop {
         // The load balancer uses this thread, and a busy disk takes seconds.
         let mut result = spawn_blocking(move || allocate(size)).await.map_err(io::Error::other).flatten();
-        if !measure("/var".as_ref()).is_ok_and(|disk| disk.is_exhausted()) {
+        let is_etcd_down = status_store.status().etcd.is_some_and(|member| !member.healthy);
+        if !measure("/var".as_ref()).is_ok_and(|disk| needs_release(&disk, is_etcd_down)) {
             had_space_at = Instant::now();
         } else if had_space_at.elapsed() >= pause().await {
             result = release(DISK_RESERVE.as_ref());
@@ -61,6 +63,11 @@ pub(crate) async fn keep_reserve(is_controller: bool) {
     }
 }
 
+/// A starting etcd allocates a log file, and its container needs some space as well.
+fn needs_release(disk: &Disk, is_etcd_down: bool) -> bool {
+    disk.is_exhausted() || (is_etcd_down && disk.capacity > 0 && disk.available < 2 * PART)
+}
+
 async fn pause() -> Duration {
     let pods = timeout(INTERVAL, Box::pin(pods::list(0))).await;
     let mut pods = pods.into_iter().flatten().flatten();
@@ -73,14 +80,15 @@ fn allocate(size: u64) -> io::Result<()> {
     refill(DISK_RESERVE.as_ref(), size, &disk)
 }
 
-/// The database is a sparse file, and etcd exits when a write to a hole fails.
+/// The database is a sparse file, and etcd exits when a write to a hole fails. A defragmentation replaces the file. The margin
+/// that operations leave free is meant for this, so it may be used.
 fn allocate_growth(database: &Path, disk: &Disk) -> io::Result<()> {
     let found = match fs::metadata(database) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         found => found?,
     };
     let missing = (found.len() + GROWTH).saturating_sub(found.blocks() * 512);
-    if missing == 0 || !disk.fits(missing) {
+    if missing == 0 || missing > disk.available {
         return Ok(());
     }
     let file = fs::OpenOptions::new().write(true).open(database)?;
@@ -138,6 +146,15 @@ mod tests {
     }
 
     #[test]
+    fn reserve_is_released_for_an_etcd_that_lacks_space_to_start() {
+        let rows = [(MIB, false), (PART, false), (PART, true), (2 * PART, true)];
+        assert_eq!(
+            rows.map(|(available, is_down)| needs_release(&disk(available), is_down)),
+            [true, false, true, false]
+        );
+    }
+
+    #[test]
     fn database_gets_blocks_to_grow_into_and_keeps_its_content() {
         let root = tempfile::tempdir().unwrap();
         let database = root.path().join("db");
@@ -145,7 +162,7 @@ mod tests {
         fs::write(&database, "pages").unwrap();
         allocate_growth(&database, &disk(0)).unwrap();
         assert_eq!(allocated(&database), 0);
-        allocate_growth(&database, &disk(GIB)).unwrap();
+        allocate_growth(&database, &disk(2 * GROWTH)).unwrap();
         assert_eq!((allocated(&database), fs::read(&database).unwrap()), (GROWTH, b"pages".into()));
     }
 }

@@ -90,12 +90,15 @@ pub fn full_disk_is_named_and_stops_no_control_plane() {
     cluster.kubectl(&["exec", "notes-0", "--", "sh", "-c", HOG]);
     until_printed("✗ the disk is full", || cluster.command(&["status"]));
     cluster.wait_for(&["events", "--for=pod/notes-0"], |events| events.contains("Evicted"));
+    assert_eq!(cluster.containers_started()["etcd-controller-0"], before["etcd-controller-0"]);
+    // With the reserve, etcd can also start again.
+    kill_process(cluster.process(FIRST, "etcd"), Signal::KILL).unwrap();
+    cluster.wait_for(&["get", "--raw", "/readyz"], |answer| answer == "ok");
     let delete = ["kubectl", "delete", "statefulset/notes", "pvc/data-notes-0", "--wait=false"];
     cluster.expect(0, &delete, &["warning: the disk is full"]);
     eventually("the space of the claim", || {
         if disk.available() > 200 * MIB { Ok(()) } else { Err(format!("{} bytes", disk.available())) }
     });
-    assert_eq!(cluster.containers_started()["etcd-controller-0"], before["etcd-controller-0"]);
     disk.free();
     wait_until_healthy(&cluster);
 
