@@ -39,7 +39,7 @@ use self::settle::settle;
 pub const FIELD_MANAGER: &str = "kayak";
 /// How many objects are processed at the same time.
 const PARALLEL: usize = 12;
-/// How long one object is retried.
+/// How long one object is retried after its first failure. On a slow machine, the first request alone can take that long.
 const TIMEOUT: Duration = Duration::from_mins(1);
 
 #[derive(Debug, thiserror::Error)]
@@ -202,12 +202,12 @@ async fn apply_one(
 ) -> Result<(ObjectId, Vec<Edit>), ApiError> {
     let id = desired.id();
     let api = handle(client, &id);
-    let deadline = tokio::time::Instant::now() + TIMEOUT;
+    let mut deadline = None;
     let (mut object, taints) = taints::split(desired);
     if id.kind == "Node" {
         // Before the object's digest is written: an interruption in between must not look like an edit.
         while let Err(error) = taints::ensure(&api, &object, &taints, force).await {
-            retry(&id, "taint", error, deadline).await?;
+            retry(&id, "taint", error, &mut deadline).await?;
         }
     }
     let mut edits = Vec::new();
@@ -231,7 +231,7 @@ async fn apply_one(
         if service_address::is_taken(&error) && service_address::release(client, &object).await? {
             continue;
         }
-        retry(&id, "apply", error, deadline).await?;
+        retry(&id, "apply", error, &mut deadline).await?;
     }
 }
 
@@ -269,12 +269,12 @@ pub async fn delete(client: &kube::Client, ids: &[ObjectId]) -> Result<(), ApiEr
             grace_period_seconds: (id.kind == "Pod").then_some(0),
             ..DeleteParams::default()
         };
-        let deadline = tokio::time::Instant::now() + TIMEOUT;
+        let mut deadline = None;
         loop {
             match handle(client, id).delete(&id.name, &params).await {
                 Ok(_) => break,
                 Err(kube::Error::Api(status)) if status.code == 404 => break,
-                Err(error) => retry(id, "delete", error, deadline).await?,
+                Err(error) => retry(id, "delete", error, &mut deadline).await?,
             }
         }
     }
@@ -287,9 +287,10 @@ async fn retry(
     id: &ObjectId,
     action: &'static str,
     error: kube::Error,
-    deadline: tokio::time::Instant,
+    deadline: &mut Option<tokio::time::Instant>,
 ) -> Result<(), ApiError> {
-    if !is_temporary(&error) || tokio::time::Instant::now() >= deadline {
+    let now = tokio::time::Instant::now();
+    if !is_temporary(&error) || now >= *deadline.get_or_insert(now + TIMEOUT * pace::slowness()) {
         return Err(ApiError::object(action, id)(error));
     }
     tracing::debug!(%id, %error, "will be retried");

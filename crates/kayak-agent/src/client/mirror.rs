@@ -23,6 +23,9 @@ use crate::client::raw::Raw;
 use crate::runner::retry::Retry;
 use crate::status::StatusStore;
 
+/// The subject of the one trouble that all watches report while no API server answers.
+const API: &str = "API";
+
 /// The running watches, by kubeconfig and subject.
 static RUNNING: Mutex<BTreeMap<(String, String), Weak<dyn Any + Send + Sync>>> = Mutex::new(BTreeMap::new());
 
@@ -182,15 +185,23 @@ where
     async fn run(self) {
         let mut retry = Retry::new(&self.status_store);
         loop {
-            let failure = self.follow().await.err().map(|error| chain(&*error));
+            let failure = self.follow().await.err();
             // Nothing to act on, so no mirror is woken.
             self.sender.send_if_modified(|state| {
                 state.is_current = false;
                 false
             });
             // Each API server that ends breaks a watch once.
-            if let Some(reason) = failure.filter(|_| retry.is_repeated()) {
-                retry.report(&self.subject, &format!("The agent cannot watch {}: {reason}.", self.subject));
+            match failure.filter(|_| retry.is_repeated()) {
+                Some(error) if matches!(error.downcast_ref(), Some(ApiError::Request(_))) => {
+                    tracing::debug!(subject = self.subject, "{}", chain(&*error));
+                    retry.report(API, "The agent cannot reach the API.");
+                }
+                Some(error) => {
+                    let sentence = format!("The agent cannot watch {}: {}.", self.subject, chain(&*error));
+                    retry.report(&self.subject, &sentence);
+                }
+                None => {}
             }
             retry.pause().await;
         }
@@ -209,6 +220,7 @@ where
                     listed.extend(Some(key(&object)).zip((self.reduce)(&object.into_value())));
                 }
                 Ok(Event::InitDone) => {
+                    self.status_store.resolved(API);
                     self.status_store.resolved(&self.subject);
                     self.sender
                         .send_replace(State { objects: Some(std::mem::take(&mut listed)), is_current: true });

@@ -20,9 +20,7 @@ pub use spec::{Component, Entry, Env, HostDir, HostFile, Probe, Probes, Workload
 
 use flags::set_flag;
 
-use crate::base::names::{
-    KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_SCHEDULER, LOCAL_PATH, METRICS_SERVER, SKIPPER,
-};
+use crate::base::names::{KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_SCHEDULER};
 use crate::base::ports::SCHEDULER_PORT;
 use crate::cluster::{Cluster, Node};
 use crate::config::{ADD_ONS, AddOn};

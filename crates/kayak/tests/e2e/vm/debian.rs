@@ -97,7 +97,7 @@ pub fn stock_machine_serves_its_page_after_a_power_cut() {
     vm.wait_for_page(81, "\r\nstarted\nstarted\n");
     record(&format!("both pages answer {} s after the power returned", start.elapsed().as_secs()));
     vm.sh("systemctl is-system-running --wait || { systemctl --failed; false; }");
-    vm.step("kayak status");
+    vm.wait_for("kayak status");
 
     vm.step("kayak down --yes");
     assert_eq!(vm.sh("cat /srv/nas/log"), "started\nstarted\nstopped\n");
@@ -136,9 +136,8 @@ fn assert_is_stock(vm: &Vm) {
 
 /// Returns what kayak could leave. A boot changes the rest: process ids, namespaces, random addresses and keys, files in `/run`.
 fn resources(vm: &Vm) -> BTreeSet<String> {
-    const COMPARED: [&str; 9] = [
+    const COMPARED: [&str; 8] = [
         "nft:",
-        "processes:",
         "ip rule:",
         "ip -4 route",
         "files: /etc/",
@@ -148,7 +147,11 @@ fn resources(vm: &Vm) -> BTreeSet<String> {
         "settings: fs.inotify.max_user_instances",
     ];
     let lines = inventory::parse(&vm.sh("sh inventory.sh /usr")).into_iter();
+    // Docker has a containerd too.
+    let is_process = |line: &str| line.starts_with("processes:") && !line.ends_with(" containerd");
     lines
-        .filter(|line| line.contains("kayak") || COMPARED.iter().any(|start| line.starts_with(start)))
+        .filter(|line| {
+            line.contains("kayak") || is_process(line) || COMPARED.iter().any(|start| line.starts_with(start))
+        })
         .collect()
 }
