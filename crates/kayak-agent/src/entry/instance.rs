@@ -161,7 +161,7 @@ mod tests {
         let ca = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&ca, crate::testing::authority().pem()).unwrap();
         let mut waiting = std::process::Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "instance::tests::waiting_instance_ends_at_once_on_sigterm"])
+            .args(["--exact", "entry::instance::tests::waiting_instance_ends_at_once_on_sigterm"])
             .env(CA, ca.path())
             .stdout(std::process::Stdio::null())
             .spawn()

@@ -78,7 +78,7 @@ mod tests {
 
     #[tokio::test]
     async fn removed_address_is_added_again() {
-        if !runs_in_network_namespace("api_address::tests::removed_address_is_added_again") {
+        if !runs_in_network_namespace("network::api_address::tests::removed_address_is_added_again") {
             return;
         }
         ip("link set dev lo up");
@@ -109,7 +109,7 @@ mod tests {
 
     #[tokio::test]
     async fn ipv6_address_is_usable_at_once() {
-        if !runs_in_network_namespace("api_address::tests::ipv6_address_is_usable_at_once") {
+        if !runs_in_network_namespace("network::api_address::tests::ipv6_address_is_usable_at_once") {
             return;
         }
         ip("link set dev lo up");

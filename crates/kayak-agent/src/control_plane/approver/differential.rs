@@ -95,7 +95,7 @@ fn read_with_go(requests: &[Vec<u8>]) -> (Vec<u8>, Vec<Option<Seen>>) {
     for text in requests {
         writeln!(file, "{}", BASE64.encode(text)).unwrap();
     }
-    let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/approver/differential");
+    let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/control_plane/approver/differential");
     let output = Command::new("go")
         .args(["run", "main.go"])
         .current_dir(program)

@@ -138,7 +138,7 @@ table ip6 kube-proxy {
 #[tokio::test]
 async fn rules_of_services_and_pods_do_not_redirect_the_nodes_connections() {
     const TEST: &str =
-        "nat_exemption::tests::rules_of_services_and_pods_do_not_redirect_the_nodes_connections";
+        "network::nat_exemption::tests::rules_of_services_and_pods_do_not_redirect_the_nodes_connections";
     if !runs_in_network_namespace(TEST) {
         return;
     }

@@ -75,7 +75,8 @@ mod tests {
 
     #[tokio::test]
     async fn links_change_their_address_and_keep_their_neighbours() {
-        const TEST: &str = "pod_network::tunnel::tests::links_change_their_address_and_keep_their_neighbours";
+        const TEST: &str =
+            "network::pod_network::tunnel::tests::links_change_their_address_and_keep_their_neighbours";
         const MAC: &str = "0a:58:0a:f4:00:00";
         if !runs_in_network_namespace(TEST) {
             return;

@@ -121,7 +121,7 @@ mod tests {
 
     #[tokio::test]
     async fn address_is_on_the_link_while_it_is_held() {
-        if !runs_in_network_namespace("vip::link::tests::address_is_on_the_link_while_it_is_held") {
+        if !runs_in_network_namespace("network::vip::link::tests::address_is_on_the_link_while_it_is_held") {
             return;
         }
         ip("link add name vip0 type bridge");

@@ -9,7 +9,7 @@ use super::*;
 #[test]
 fn thousand_idle_connections_take_less_than_8_mib() {
     let alone = std::process::Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "load_balancer::tests::memory::measure_idle_connections", "--ignored"])
+        .args(["--exact", "network::load_balancer::tests::memory::measure_idle_connections", "--ignored"])
         .output()
         .unwrap();
     let output = String::from_utf8_lossy(&alone.stdout);
