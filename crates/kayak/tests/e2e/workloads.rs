@@ -22,13 +22,15 @@ pub fn images_in_oci_layout_are_loaded(cluster: &Cluster) {
         let run = ["run", pod, image, "--image-pull-policy=Never", "--restart=Never"];
         cluster.kubectl(&[&run[..], &["--", "cat", "/www/index.html"]].concat());
     }
+    // Before the pull: afterwards the kubelet starts other names of that image only if it may pull them too.
+    let wait_for_page = |pod| cluster.wait_for(&["logs", pod], |log| log.contains("hello from a web server"));
+    wait_for_page("short");
+    wait_for_page("given");
     // The policy of images with the tag `latest`: the kubelet pulls it from the node's own agent.
     let run =
         ["run", "oci", "--image=e2e.local/web-app:oci", "--image-pull-policy=Always", "--restart=Never"];
     cluster.kubectl(&[&run[..], &["--", "cat", "/www/index.html"]].concat());
-    for pod in ["short", "given", "oci"] {
-        cluster.wait_for(&["logs", pod], |log| log.contains("hello from a web server"));
-    }
+    wait_for_page("oci");
     cluster.kubectl(&["delete", "pod", "short", "given", "oci", "--now"]);
     cluster.kayak(&["image", "remove", "short:1", "example/given"]);
 }
