@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 use crate::status::StatusStore;
 
-/// Dropping it cancels all parts.
+/// Dropping the runner cancels all parts.
 pub(crate) struct Runner {
     status_store: StatusStore,
     /// Input and tasks by the part's name.
@@ -38,7 +38,7 @@ impl Runner {
         });
     }
 
-    /// The same for a part that acts before this returns, or has several tasks.
+    /// Like [`Self::part`], for a part that acts before this returns, or has several tasks.
     pub(crate) fn part_with_tasks<I: PartialEq + Send + 'static>(
         &mut self,
         name: &'static str,

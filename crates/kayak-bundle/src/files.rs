@@ -14,6 +14,9 @@ pub enum FileError {
     Read { path: Utf8PathBuf, source: io::Error },
     #[error("failed to write `{path}`")]
     Write { path: Utf8PathBuf, source: io::Error },
+    /// The error names the path.
+    #[error(transparent)]
+    Replace(io::Error),
     #[error("failed to create the directory `{path}`")]
     CreateDirectory { path: Utf8PathBuf, source: io::Error },
     #[error("failed to remove `{path}`")]
@@ -76,8 +79,7 @@ pub(crate) fn create_empty_directory(path: &Utf8Path) -> Result<(), FileError> {
 
 /// Replaces a file atomically: readers see the old content or the new one.
 pub(crate) fn replace(path: &Utf8Path, content: &[u8]) -> Result<(), FileError> {
-    durable::write(path.as_ref(), content, 0o644)
-        .map_err(|source| FileError::Write { path: path.to_owned(), source })
+    durable::write(path.as_ref(), content, 0o644).map_err(FileError::Replace)
 }
 
 /// Moves a finished directory to its place. What it holds is on the disk before its name is: after

@@ -14,13 +14,13 @@ pub fn write(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     replace(path, mode, |file| file.write_all(content))
 }
 
-/// The same with a function that fills the new file. After an error the old file is still there.
+/// Replaces a file by one that `fill` writes. After an error the old file is still there.
 pub fn replace(path: &Path, mode: u32, fill: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
     put(path, |builder, directory| {
         let mut new = builder.tempfile_in(directory)?;
         // Only keeps `remove_abandoned` of other processes away, so a file system without locks is fine.
         let _ = new.as_file().try_lock();
-        new.as_file().set_permissions(Permissions::from_mode(mode))?;
+        unless_unsupported(new.as_file().set_permissions(Permissions::from_mode(mode)))?;
         fill(new.as_file_mut())?;
         new.as_file().sync_all().map(|()| new)
     })
@@ -37,7 +37,7 @@ fn put<F>(
 ) -> io::Result<()> {
     let directory = path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
     // Readers of directories, such as the kubelet, skip hidden files.
-    let prefix = format!(".{}.", path.file_name().unwrap_or_default().display());
+    let prefix = format!(".{:.50}.", path.file_name().unwrap_or_default().to_string_lossy());
     let put = || {
         create(Builder::new().prefix(&prefix).suffix(SUFFIX), directory)?.persist(path)?;
         remove_abandoned(directory, &prefix);
@@ -50,7 +50,19 @@ fn put<F>(
 
 /// Makes new, renamed and removed entries of the directory survive a power loss.
 pub fn sync_directory(directory: &Path) -> io::Result<()> {
-    fs_err::File::open(directory)?.sync_all()
+    unless_unsupported(fs_err::File::open(directory).and_then(|directory| directory.sync_all()))
+}
+
+/// Users write to FAT, to network shares and to directories that they may not read. Those lack modes, or cannot be synced.
+fn unless_unsupported(result: io::Result<()>) -> io::Result<()> {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
+    result.or_else(|error| {
+        if matches!(error.kind(), InvalidInput | PermissionDenied | Unsupported) {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    })
 }
 
 /// Removes what killed writers of the same file have left. Such a file only takes space, so failures do not matter.

@@ -1,4 +1,4 @@
-//! What both the machine's side and the node's side of kayak need of Linux.
+//! Helpers for Linux that the command line and the agent share.
 
 pub mod descriptor;
 pub mod durable;

@@ -167,8 +167,7 @@ fn parse(mut datagram: &[u8], each: &mut dyn FnMut(u16, &[u8])) -> io::Result<bo
             return Err(io::Error::new(io::ErrorKind::Interrupted, "the list changed while it was read"));
         }
         match kind {
-            DONE => return Ok(true),
-            ERROR => {
+            DONE | ERROR => {
                 let code = number(message, HEADER).map_or(0, u32::cast_signed);
                 return if code == 0 { Ok(true) } else { Err(Errno::from_raw_os_error(-code).into()) };
             }

@@ -27,7 +27,7 @@ fn factor(sample: Duration) -> u32 {
     u32::try_from(sample.as_micros() / USUAL.as_micros()).map_or(SLOWEST, |factor| factor.clamp(1, SLOWEST))
 }
 
-/// How many times longer this machine needs than a usual one; 1 on most.
+/// Returns how many times slower the processor is than a usual processor; 1 on most machines.
 pub fn slowness() -> u32 {
     *FACTOR
 }

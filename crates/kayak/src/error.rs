@@ -187,7 +187,10 @@ fn advise(error: &(dyn Error + Send + Sync + 'static)) -> (Kind, Vec<String>) {
     if let Some(file) = error.downcast_ref::<FileError>() {
         let hint = match file {
             FileError::Locked(lock) => format!("nothing was changed; if no kubectl runs, remove `{lock}`"),
-            FileError::Read { .. } | FileError::Write { .. } | FileError::LinkLoop(_) => {
+            FileError::Read { .. }
+            | FileError::Write { .. }
+            | FileError::Replace(_)
+            | FileError::LinkLoop(_) => {
                 "nothing was changed; `kayak kubeconfig --print` prints a kubeconfig instead".into()
             }
         };

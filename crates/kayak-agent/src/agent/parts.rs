@@ -26,7 +26,7 @@ use crate::system::content::Digests;
 pub(super) const VIRTUAL_ADDRESS: &str = "virtual address";
 
 impl Agent {
-    /// These come first, so that clients of the API wait for an API server instead of being refused.
+    /// Starts the parts that come first, so that clients of the API wait for an API server instead of being refused.
     pub(super) fn start_load_balancer(&mut self, config: &NodeConfig) {
         self.runner.part_with_tasks("api address", ApiAddress::of(config), api_address::start);
         self.runner.part_with_tasks("load balancer", frontends(config), |frontends, status, tasks| {
@@ -34,7 +34,7 @@ impl Agent {
         });
     }
 
-    /// These run before anything is written: the node may have started on a full disk.
+    /// Starts the parts that run before anything is written: the node may have started on a full disk.
     pub(super) fn start_before_preparation(&mut self, config: &NodeConfig) {
         let (runner, peers) = (&mut self.runner, self.controllers.subscribe());
         runner.part("NAT exemption", Some(config.clone()), |config, status| {
@@ -86,7 +86,7 @@ impl Agent {
         runner.part("cluster CA", joined(), role::authority::run);
     }
 
-    /// These restart together, also for a new kubeconfig: some of them keep a client.
+    /// Starts the parts of a controller. They restart together, also for a new kubeconfig: some keep a client.
     pub(super) fn start_controller_parts(&mut self, config: &NodeConfig, digests: &Digests) {
         let input = (config.clone(), digests.get(&config.kubeconfig).cloned());
         self.runner.part_with_tasks("control plane", input, |(config, _), status, tasks| {

@@ -37,7 +37,7 @@ pub(crate) type Data = BTreeMap<String, String>;
 struct State<T> {
     /// By namespace and name; `None` before the first complete list.
     objects: Option<BTreeMap<(Option<String>, String), T>>,
-    /// False while the API is away.
+    /// False while the API is unreachable.
     is_current: bool,
 }
 
@@ -132,7 +132,7 @@ impl<T: Clone + PartialEq + Send + Sync + 'static> Mirror<T> {
         self.when(|_| true).await
     }
 
-    /// Returns the objects. Waits while the API is away.
+    /// Returns the objects. Waits while the API is unreachable.
     pub(crate) async fn current(&mut self) -> Vec<T> {
         self.when(|state| state.is_current).await
     }
@@ -186,13 +186,14 @@ where
         let mut retry = Retry::new(&self.status_store);
         loop {
             let failure = self.follow().await.err();
-            // Nothing to act on, so no mirror is woken.
+            let was_current = self.sender.borrow().is_current;
+            // A failed watch changes no object, so no mirror is woken.
             self.sender.send_if_modified(|state| {
                 state.is_current = false;
                 false
             });
             // Each API server that ends breaks a watch once.
-            match failure.filter(|_| retry.is_repeated()) {
+            match failure.filter(|_| !was_current) {
                 Some(error) if matches!(error.downcast_ref(), Some(ApiError::Request(_))) => {
                     tracing::debug!(subject = self.subject, "{}", chain(&*error));
                     retry.report(API, "The agent cannot reach the API.");

@@ -145,8 +145,9 @@ impl Checkpoint {
         let lasting = self.memory.see(&seen, now());
         match (decide(need, state, &seen, &lasting), of) {
             (Action::Wait, _) | (Action::Keep, None) => {}
-            // A second or a restarted instance would only take CPU time from the one that starts.
-            (Action::Place | Action::Retry, _) if view.has_starved(self.component, lasting.missed).await => {}
+            // A second or a restarted instance would only take CPU time from the starting instance.
+            (Action::Place | Action::Retry, _)
+                if view.has_starved_instance(self.component, lasting.missed).await => {}
             (Action::Keep, Some(of)) => self.save(config, &of, state).await?,
             (Action::Place, _) => {
                 tracing::warn!(component = self.component, ?seen, ?lasting, "starting the checkpoint");

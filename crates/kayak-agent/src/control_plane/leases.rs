@@ -129,9 +129,9 @@ fn starts(running: &[Container], component: &str) -> Vec<i64> {
 
 #[derive(Debug, PartialEq, Eq)]
 enum Holder {
-    /// It was on this node, and last renewed the lease before any of the running instances was created.
+    /// The holder was on this node, and last renewed the lease before any of the running instances was created.
     Dead,
-    /// It was on this node, where one instance runs. If that instance is only slow, it takes a freed lease back without a restart.
+    /// The holder was on this node, where one instance runs. If that instance is only slow, it takes a freed lease back without a restart.
     OnlyInstanceOrDead,
     Unknown,
 }

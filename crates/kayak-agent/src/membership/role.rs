@@ -94,8 +94,11 @@ async fn follow(
             let labels = serde_json::from_value(object["metadata"]["labels"].take()).ok();
             let client = cluster::client(KUBELET_KUBECONFIG).await.map_err(RoleError::Cluster)?;
             if role.candidate.label.is_among(labels.as_ref()) {
-                let digest =
-                    secrets.current().await.pop().and_then(|mut data| data.remove(SHARED_SECRETS_KEY));
+                let mut maps = tokio::select! {
+                maps = secrets.current() => maps,
+                () = node.changed() => continue,
+                };
+                let digest = maps.pop().and_then(|mut data| data.remove(SHARED_SECRETS_KEY));
                 change.promote(&client, digest.as_deref()).await.map_err(RoleError::Promote)?;
             } else {
                 change.demote(&client).await.map_err(RoleError::Demote)?;

@@ -50,7 +50,7 @@ impl Retry {
     }
 
     /// Whether the last attempt failed soon after an earlier failure.
-    pub(crate) fn is_repeated(&self) -> bool {
+    fn is_repeated(&self) -> bool {
         self.series.is_some_and(|(_, resumed)| resumed.elapsed() < LONGEST)
     }
 

@@ -7,6 +7,8 @@ const SAMPLES: usize = 20;
 const INTERVAL: Duration = Duration::from_millis(50);
 /// An idle API server runs in about one sample.
 const BUSY_SAMPLES: usize = 5;
+/// More than an idle API server uses in a second, in hundredths of a second.
+const BUSY_TICKS: u64 = 4;
 /// A process that is busy and unhealthy for this time may be in an endless loop.
 const LONGEST: Duration = Duration::from_mins(30);
 
@@ -27,7 +29,7 @@ pub(crate) async fn is_starved(pid: u32, unhealthy_since: Instant) -> bool {
 #[derive(Default)]
 pub(crate) struct Activity {
     pid: Option<u32>,
-    /// The process's CPU time at the last look.
+    /// The process's CPU time at the last sample.
     ticks: Option<u64>,
 }
 
@@ -44,7 +46,7 @@ impl Activity {
         if self.ticks.is_none() {
             self.pid = instance_process(component, pod_uid);
             self.mark();
-        } else if before < self.ticks {
+        } else if before.is_some_and(|ticks| Some(ticks + BUSY_TICKS) <= self.ticks) {
             return true;
         }
         self.pid.is_some_and(|pid| {

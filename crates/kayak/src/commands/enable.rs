@@ -15,7 +15,8 @@ use crate::output::{self, Output};
 /// Writes a service file and the link that enables it: with systemd, /etc/systemd/system/kayak-NAME.service and a link in
 /// multi-user.target.wants; with OpenRC, /etc/init.d/kayak-NAME and a link in /etc/runlevels/default. The service runs
 /// `kayak resume` and `kayak stop` from a copy of this program in the cluster's directory: `kayak upgrade` replaces the
-/// copy. This command does not start or stop the cluster. `kayak disable` removes the service.
+/// copy. This command does not start or stop the cluster, but marks the service of systemd as started, so that the next
+/// shutdown ends pods in order; `kayak resume` starts a stopped cluster. `kayak disable` removes the service.
 ///
 /// With `machines`, each one gets a service that starts its own nodes. Docker needs none. For Podman on this machine,
 /// the command enables podman-restart.service.

@@ -17,6 +17,9 @@ pub enum FileError {
     Read { path: Utf8PathBuf, source: io::Error },
     #[error("failed to write `{path}`")]
     Write { path: Utf8PathBuf, source: io::Error },
+    /// The error names the path.
+    #[error(transparent)]
+    Replace(io::Error),
     #[error("another process changes the file: `{0}` exists")]
     Locked(Utf8PathBuf),
     #[error("the symbolic link `{0}` points to itself")]
@@ -59,7 +62,7 @@ pub fn replace(
     prepare: impl FnOnce(&File) -> io::Result<()>,
 ) -> Result<(), FileError> {
     durable::replace(path.as_ref(), 0o600, |file| prepare(file).and_then(|()| file.write_all(content)))
-        .map_err(|source| FileError::Write { path: path.to_owned(), source })
+        .map_err(FileError::Replace)
 }
 
 pub fn parent(path: &Utf8Path) -> &Utf8Path {

@@ -70,7 +70,7 @@ impl Unit {
         }
         if let Some(Err(error)) = self.in_systemd().map(|unit| systemd::adopt(&unit)) {
             tracing::warn!(
-                "run `kayak stop` before the next shutdown, at which the service will not end pods: {error}"
+                "failed to mark the service as started: {error}; run `kayak stop` before the next shutdown"
             );
         }
         Ok(written)

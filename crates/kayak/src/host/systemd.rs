@@ -1,4 +1,4 @@
-//! Keeps a running systemd in step with the service files of clusters.
+//! Notifies a running systemd of new and removed services of clusters.
 
 use std::io;
 use std::process::{Command, Stdio};
@@ -8,7 +8,7 @@ use fs_err as fs;
 
 /// Makes a service count as started without running its command. At shutdown, systemd stops only started services.
 pub fn adopt(unit: &str) -> io::Result<()> {
-    if !is_active(unit)? {
+    if is_idle(unit)? {
         let overrides = Utf8Path::new("/run/systemd/system").join(format!("{unit}.d"));
         let file = overrides.join("kayak-adopt.conf");
         fs::create_dir_all(&overrides)?;
@@ -16,7 +16,7 @@ pub fn adopt(unit: &str) -> io::Result<()> {
         let started = systemctl(&["daemon-reload"])
             .and_then(|()| systemctl(&["start", "--job-mode=ignore-dependencies", unit]));
         fs::remove_file(file)?;
-        // Fails if the owner has overrides there.
+        // Fails if the directory has other drop-ins.
         let _ = fs::remove_dir(overrides);
         started?;
     }
@@ -26,11 +26,13 @@ pub fn adopt(unit: &str) -> io::Result<()> {
 /// Makes systemd forget a service whose file was removed. After the reload the service has no command, so its cluster keeps running.
 pub fn forget(unit: &str) -> io::Result<()> {
     systemctl(&["daemon-reload"])?;
-    if is_active(unit)? { systemctl(&["stop", unit]) } else { Ok(()) }
+    if is_idle(unit)? { Ok(()) } else { systemctl(&["stop", unit]) }
 }
 
-fn is_active(unit: &str) -> io::Result<bool> {
-    Ok(Command::new("systemctl").args(["is-active", unit]).stdin(Stdio::null()).output()?.status.success())
+/// Whether the service is neither started, nor starting or stopping.
+fn is_idle(unit: &str) -> io::Result<bool> {
+    let state = Command::new("systemctl").args(["is-active", unit]).stdin(Stdio::null()).output()?.stdout;
+    Ok(matches!(state.trim_ascii(), b"inactive" | b"failed"))
 }
 
 fn systemctl(arguments: &[&str]) -> io::Result<()> {

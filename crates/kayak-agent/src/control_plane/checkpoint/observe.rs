@@ -72,13 +72,13 @@ impl NodeView {
         self.containers.iter().flatten().filter(of_component).map(instance).collect()
     }
 
-    /// Whether an instance of a component that has been missed for that long is only short of CPU time.
-    pub(super) async fn has_starved(&self, component: &str, missed: Duration) -> bool {
+    /// Whether an instance of a component is only short of CPU time. `missed` is the time without a serving instance, by [`now`].
+    pub(super) async fn has_starved_instance(&self, component: &str, missed: Duration) -> bool {
         for instance in self.instances(component) {
             if let Some(pid) = starvation::instance_process(component, &instance.of.uid)
                 && starvation::is_starved(
                     pid,
-                    Instant::now().checked_sub(missed).unwrap_or_else(Instant::now),
+                    Instant::now().checked_sub(missed * pace::slowness()).unwrap_or_else(Instant::now),
                 )
                 .await
             {

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use hyper::StatusCode;
 use kayak_core::base::chain::chain;
 use kayak_core::node::instance::failed_checks;
+use kayak_system::pace;
 use tokio::time::{Instant as Deadline, timeout_at};
 
 use super::health::{CheckPolicy, CheckResult, Established, Health};
@@ -24,7 +25,7 @@ const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(400);
 const LAST_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a check waits for an instance of this node that is busy, unless another controller is ready. Meanwhile the instance keeps
 /// its clients: their new handshakes and lists would only give it more to do.
-const BUSY_TIMEOUT: Duration = Duration::from_mins(2);
+const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Checks of a slow instance take at most a fifth of the time, with pauses up to this length.
 const LONGEST_PAUSE: Duration = Duration::from_secs(3);
 /// Checks that a restart does not repair.
@@ -57,7 +58,7 @@ pub(super) async fn run(
         let started = Instant::now();
         activity.mark();
         let result = {
-            let longest = if is_local { BUSY_TIMEOUT } else { timeout };
+            let longest = if is_local { pace::scaled(BUSY_TIMEOUT) } else { timeout };
             let check = Check { address, is_frontend: policy.is_frontend, ready, timeout: longest };
             let check = prober.check(&check, &mut connection);
             tokio::pin!(check);
@@ -85,7 +86,7 @@ pub(super) async fn run(
         let is_silent = matches!(result, CheckResult::NoAnswer(_));
         let rest =
             if is_local && !is_silent { (4 * started.elapsed()).min(LONGEST_PAUSE) } else { Duration::ZERO };
-        // The time in which the instance worked is no silence.
+        // Busy time does not count as time without an answer.
         let silent_since =
             Instant::now().checked_sub(timeout).filter(|_| is_local).map_or(started, |it| it.max(started));
         let verdict = health.judge(result, silent_since, Instant::now());
