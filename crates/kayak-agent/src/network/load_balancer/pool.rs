@@ -281,10 +281,13 @@ impl Pool {
 
     /// Closes the established connections of a backend if another one is ready.
     pub(super) fn move_connections(&self, id: &str) {
-        let is_another = |backend: &Backend| backend.is_ready() && backend.id != id;
-        if self.state.borrow().backends.iter().any(is_another) {
+        if self.has_other_ready(id) {
             self.close_connections(id);
         }
+    }
+
+    pub(super) fn has_other_ready(&self, id: &str) -> bool {
+        self.state.borrow().backends.iter().any(|backend| backend.is_ready() && backend.id != id)
     }
 
     pub(super) fn close_connections(&self, id: &str) {

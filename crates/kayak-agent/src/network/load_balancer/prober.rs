@@ -26,7 +26,8 @@ const LAST_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a check waits for an instance of this node that is busy, unless another controller is ready. Meanwhile the instance keeps
 /// its clients: their new handshakes and lists would only give it more to do.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Checks of a slow instance take at most a fifth of the time, with pauses up to this length.
+/// Checks of a slow instance that is not ready take at most a fifth of the time, with pauses up to this length. A ready instance is
+/// always checked at the usual interval, which is shorter than its delay at a shutdown.
 const LONGEST_PAUSE: Duration = Duration::from_secs(3);
 /// Checks that a restart does not repair.
 const DEPENDENCIES: &str = "exclude=etcd&exclude=etcd-readiness";
@@ -72,6 +73,9 @@ pub(super) async fn run(
                             && activity.has_worked(&prober.component, &id) =>
                     {
                         last_work = Deadline::now();
+                        if pool.has_other_ready(&id) {
+                            pool.set_ready(&id, Some(&no_answer_within(policy.slow_after)));
+                        }
                     }
                     Err(_) if is_local && last_work.elapsed() >= timeout => {
                         break CheckResult::NoAnswer(no_answer_within(timeout));
@@ -83,9 +87,9 @@ pub(super) async fn run(
                 }
             }
         };
-        let is_silent = matches!(result, CheckResult::NoAnswer(_));
+        let is_starting = matches!(result, CheckResult::NotReady(_) | CheckResult::Failing(_));
         let rest =
-            if is_local && !is_silent { (4 * started.elapsed()).min(LONGEST_PAUSE) } else { Duration::ZERO };
+            if is_local && is_starting { (4 * started.elapsed()).min(LONGEST_PAUSE) } else { Duration::ZERO };
         // Busy time does not count as time without an answer.
         let silent_since =
             Instant::now().checked_sub(timeout).filter(|_| is_local).map_or(started, |it| it.max(started));
