@@ -204,7 +204,7 @@ pub struct PodNetworkConfig {
     pub pod_cidrs: Vec<IpNet>,
     /// Bytes that tunnels take off the MTU, such as 50 for VXLAN over IPv4.
     pub overhead: u32,
-    /// The kubeconfig with which the agent reads its Node's `spec.podCIDRs`.
+    /// The kubelet's kubeconfig. Agents of released versions need the field to read their Node's `spec.podCIDRs`.
     pub kubeconfig: String,
 }
 

@@ -34,10 +34,10 @@ pub(super) fn component(
         // A standby instance takes over within a second instead of the lease's 15.
         ("leader-elect-retry-period", "1s"),
     ];
-    // A leader exits when it cannot renew its lease in time, which happens on a slow machine. Without another controller, that helps
-    // nobody. The agent frees the lease of a dead leader.
-    let patient = [("leader-elect-lease-duration", "60s"), ("leader-elect-renew-deadline", "55s")];
-    let lease = if replicas(cluster) == Some(1) { &patient[..] } else { &[] };
+    // A leader exits when it cannot renew its lease in time, which happens on a slow machine. With one controller, no other replica
+    // waits for the lease, so it can be long. The agent frees the lease of a dead leader.
+    let long_lease = [("leader-elect-lease-duration", "60s"), ("leader-elect-renew-deadline", "55s")];
+    let lease = if replicas(cluster) == Some(1) { &long_lease[..] } else { &[] };
     let mut secrets = keys.pair_files("tls", &format!("{name}-serving"))?;
     secrets.extend(keys.pair_files("client", name)?);
     let identity = [file("client.crt"), file("client.key")];
