@@ -121,17 +121,21 @@ pub fn yes_or_no(answer: Option<bool>) -> &'static str {
     }
 }
 
+fn node_row(node: &NodeReport) -> [String; 6] {
+    [
+        node.name.clone(),
+        if node.joined { REMOTE } else { node.state.map_or("?", state_name) }.into(),
+        yes_or_no(node.ready).into(),
+        role_name(node.role).into(),
+        node.address.clone(),
+        or_unknown(node.kubelet.clone()),
+    ]
+}
+
 fn nodes(nodes: &[NodeReport]) -> Vec<String> {
     let rows = nodes.iter().map(|node| {
-        [
-            node.name.clone(),
-            if node.joined { REMOTE } else { node.state.map_or("?", state_name) }.into(),
-            yes_or_no(node.ready).into(),
-            role_name(node.role).into(),
-            node.address.clone(),
-            or_unknown(node.kubelet.clone()),
-            or_unknown(node.containerd.clone()),
-        ]
+        let [name, state, ready, role, address, kubelet] = node_row(node);
+        [name, state, ready, role, address, kubelet, or_unknown(node.containerd.clone())]
     });
     table(["NODE", "STATE", "READY", "ROLE", "ADDRESS", "KUBELET", "CONTAINERD"], rows)
 }

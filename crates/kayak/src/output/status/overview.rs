@@ -6,10 +6,7 @@ use kayak_core::base::duration::age;
 use kayak_engine::health::status::{ComponentReport, EtcdReport, NodeReport, Report};
 
 use super::etcd::seconds_since;
-use super::{
-    REMOTE, heading, last_backup, or_unknown, problem, problems, role_name, separated, services, state_name,
-    table, yes_or_no,
-};
+use super::{heading, last_backup, node_row, or_unknown, problem, problems, separated, services, table};
 
 const COLUMNS: usize = 80;
 /// One more is for the prompt.
@@ -45,17 +42,7 @@ fn causes(report: &Report) -> Vec<String> {
 }
 
 fn nodes(nodes: &[NodeReport]) -> Vec<String> {
-    let rows = nodes.iter().map(|node| {
-        [
-            node.name.clone(),
-            if node.joined { REMOTE } else { node.state.map_or("?", state_name) }.into(),
-            yes_or_no(node.ready).into(),
-            role_name(node.role).into(),
-            node.address.clone(),
-            or_unknown(node.kubelet.clone()),
-        ]
-    });
-    table(["NODE", "STATE", "READY", "ROLE", "ADDRESS", "KUBELET"], rows)
+    table(["NODE", "STATE", "READY", "ROLE", "ADDRESS", "KUBELET"], nodes.iter().map(node_row))
 }
 
 fn components(containers: &[ComponentReport]) -> Vec<String> {
