@@ -1,7 +1,7 @@
 //! File operations whose errors name the path, and the ones that must survive a power cut.
 
 use std::fs::{self, File};
-use std::io::{self};
+use std::io;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_system::durable;

@@ -1,4 +1,4 @@
-//! Removes the kernel's memory of UDP flows that go elsewhere than the rules say.
+//! Removes the kernel's memory of UDP flows whose destination differs from that of the rules.
 //!
 //! Address translation is decided at a flow's first packet. A sender that began before its rule existed keeps its flow alive, and
 //! would never reach the Service. kube-proxy does the same in the node.
