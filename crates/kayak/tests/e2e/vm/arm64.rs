@@ -76,8 +76,10 @@ fn assert_starts(root: &Path, program: &str) {
         "error while loading",
         "Error while loading",
         "qemu-aarch64",
+        // What Go prints when it crashes. `setcap` calls an unknown flag a "fatal error", too.
         "panic:",
-        "fatal error:",
+        "\ngoroutine ",
+        "\nruntime stack:",
         "unshare:",
         "chroot:",
     ];
