@@ -49,8 +49,15 @@ async fn serve(stream: Stream, kubeconfig: String, registries: Served) -> Result
     const STRANGER: &str = "the client is no node of the cluster";
     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
     let node = certificate.and_then(|certificate| node_of(certificate)).ok_or(STRANGER)?;
-    if !is_in_cluster(&kubeconfig, &node).await? {
-        return Err(STRANGER.into());
+    match is_in_cluster(&kubeconfig, &node).await {
+        Ok(true) => {}
+        Ok(false) => return Err(STRANGER.into()),
+        // Every node asks every few seconds, and the agent's status says already that the API is away.
+        Err(error) if error.downcast_ref().is_some_and(ApiError::is_transient) => {
+            tracing::debug!(node, "failed to look up a client of the image server: {error}");
+            return Ok(());
+        }
+        Err(error) => return Err(error),
     }
     let registries = &registries;
     let service =
