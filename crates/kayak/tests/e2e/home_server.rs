@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use crate::backup::Vault;
 use crate::cluster::{Cluster, FIRST, Running, empty_directory, eventually, expect, succeed};
 use crate::netns::Netns;
 
@@ -179,4 +180,45 @@ impl Server {
         assert_eq!(kept, "plugin\npreStop\nTERM\nclosed\nsidecar\ndriver\n");
         self.assert_programs_exist();
     }
+}
+
+/// A database that needs two seconds to close its files, and logs each step into the node.
+const SLOW_TO_STOP: &str = r"
+apiVersion: apps/v1
+kind: Deployment
+metadata: { name: database }
+spec:
+  selector: { matchLabels: { app: database } }
+  template:
+    metadata: { labels: { app: database } }
+    spec:
+      containers:
+        - name: database
+          image: e2e.local/web:docker
+          command: [sh, -c, 'trap ''sleep 2; echo closed >>/data/log; exit'' TERM; echo started >>/data/log; sleep 3600 & wait']
+          lifecycle: { preStop: { exec: { command: [sh, -c, 'echo preStop >>/data/log'] } } }
+          volumeMounts: [{ name: data, mountPath: /data }]
+      volumes: [{ name: data, hostPath: { path: /srv/e2e-database, type: DirectoryOrCreate } }]
+";
+
+pub fn reboot_and_restore_end_pods_in_order() {
+    let cluster = Cluster::new("e2e-orderly", 12, "metrics: { server: false }\n");
+    cluster.up();
+    cluster.load_web_image();
+    cluster.apply(SLOW_TO_STOP);
+    let wait_for_log = |stops: usize| {
+        let expected = format!("{}started\n", "started\npreStop\nclosed\n".repeat(stops));
+        eventually("the database's log", || {
+            let log = cluster.script(FIRST, "cat /srv/e2e-database/log; true");
+            if log == expected { Ok(()) } else { Err(log) }
+        });
+        cluster.kubectl(&["rollout", "status", "deployment/database", "--timeout=90s"]);
+    };
+    wait_for_log(0);
+    cluster.kayak(&["node", "reboot", FIRST]);
+    wait_for_log(1);
+    let vault = Vault::new("orderly-backups");
+    cluster.kayak(&["backup", &vault.directory, "--recipient", &vault.public_key]);
+    cluster.expect(0, &vault.restore(&["--yes"]), &["default/database-"]);
+    wait_for_log(2);
 }
