@@ -11,7 +11,7 @@ UP_FLAGS     ?=
 BENCH_RUNS   ?= 5
 BENCH_FLAGS  ?=
 # What `make soak` runs, one after another. Each part takes at most 45 minutes, `vm` 75.
-PART         ?= simulator rounds alone one-node own-cluster machines six-nodes six-node-changes applications drills six-node-drills backup upgrades vm arm64 conformance
+PART         ?= simulator rounds alone one-node own-cluster machines six-nodes six-node-changes applications drills six-node-drills backup upgrades vm arm64 policies conformance
 SOAK_ROUNDS  ?= 20
 SOAK_FLAGS   ?=
 # Runs tests, and records the result under the name of the part.
@@ -82,7 +82,7 @@ soak-settings: deps-test bundle ## Only the scenarios that change settings
 soak-rounds: deps-test bundle ## Create and remove clusters, and kill kayak in between
 	$(CARGO_TARGET)/kayak-bench soak --kayak $(KAYAK) --rounds $(SOAK_ROUNDS) $(SOAK_FLAGS)
 
-soak-alone soak-one-node soak-own-cluster soak-machines soak-six-nodes soak-six-node-changes soak-applications soak-backup soak-upgrades soak-vm soak-arm64 soak-conformance: soak-%: deps-test bundle target/nft-bookworm target/nft-trixie ## All scenarios of a stage, some for longer
+soak-alone soak-one-node soak-own-cluster soak-machines soak-six-nodes soak-six-node-changes soak-applications soak-backup soak-upgrades soak-vm soak-arm64 soak-policies soak-conformance: soak-%: deps-test bundle target/nft-bookworm target/nft-trixie ## All scenarios of a stage, some for longer
 	$(SOAK_TESTS) --test e2e -- '[$*]'
 
 soak-own-cluster: target/docker-registry target/ufw

@@ -1,5 +1,6 @@
-//! The programs that run in a node besides the agent: init, entry points of containers, and reports for the command line.
+//! The programs that run in a node besides the agent: init, entry points of containers, the CNI plugin, and reports for the command line.
 
+pub mod cni;
 pub mod init;
 pub mod inspect;
 pub mod instance;

@@ -261,7 +261,8 @@ pub(crate) fn serve(status_store: &StatusStore) -> Result<(), StatusError> {
     Ok(())
 }
 
-fn listen(path: &Path) -> io::Result<UnixListener> {
+/// Creates a socket that only root may use.
+pub(crate) fn listen(path: &Path) -> io::Result<UnixListener> {
     if let Some(directory) = path.parent() {
         fs::create_dir_all(directory)?;
     }

@@ -12,4 +12,5 @@ pub mod object;
 pub mod operations;
 pub mod pki;
 pub mod plan;
+pub mod policy;
 pub mod render;

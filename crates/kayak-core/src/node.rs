@@ -204,6 +204,9 @@ pub struct PodNetworkConfig {
     pub pod_cidrs: Vec<IpNet>,
     /// Bytes that tunnels take off the MTU, such as 50 for VXLAN over IPv4.
     pub overhead: u32,
+    /// Whether the agent enforces NetworkPolicies.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub policies: bool,
     /// The kubelet's kubeconfig. Agents of released versions need the field to read their Node's `spec.podCIDRs`.
     pub kubeconfig: String,
 }

@@ -161,6 +161,17 @@ pub(crate) fn resource(api_version: &str, kind: &str) -> ApiResource {
     ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind))
 }
 
+/// Lists the objects of a kind in all namespaces.
+pub(crate) async fn list(
+    client: &kube::Client,
+    api_version: &str,
+    kind: &str,
+) -> Result<Vec<Value>, ApiError> {
+    let all: Api<DynamicObject> = Api::all_with(client.clone(), &resource(api_version, kind));
+    let fail = |source| ApiError::List { kind: kind.into(), source: Box::new(source) };
+    Ok(all.list(&kube::api::ListParams::default()).await.map_err(fail)?.into_iter().map(whole).collect())
+}
+
 /// `path` must have only characters of a URI.
 pub(crate) fn get_request(path: &str) -> http::Request<Vec<u8>> {
     let mut request = http::Request::new(Vec::new());

@@ -4,6 +4,7 @@ pub(crate) mod agents;
 pub mod disks;
 pub(crate) mod failure;
 pub mod members;
+pub mod policies;
 pub(crate) mod query;
 pub mod recover;
 pub mod stored;

@@ -6,6 +6,7 @@ pub mod audit;
 pub mod backup;
 pub mod bundle;
 pub mod certs;
+pub mod cni;
 pub mod completions;
 pub mod config;
 pub mod dashboard;
@@ -24,6 +25,7 @@ pub mod kubectl;
 pub mod machine;
 pub mod man;
 pub mod monitoring;
+pub mod network;
 pub mod node;
 pub mod phases;
 pub mod plan;
@@ -128,6 +130,9 @@ enum Command {
     /// Add, remove, drain, reboot and inspect nodes
     #[command(subcommand)]
     Node(node::NodeCommand),
+    /// Explain what NetworkPolicies allow
+    #[command(subcommand)]
+    Network(network::NetworkCommand),
     /// Load images into nodes
     #[command(subcommand)]
     Image(image::ImageCommand),
@@ -223,6 +228,7 @@ impl Cli {
             Command::Admin(command) => admin::run(cx, &command),
             Command::Machine(command) => machine::run(cx, command),
             Command::Node(command) => node::run(cx, command),
+            Command::Network(command) => network::run(cx, &command),
             Command::Image(command) => image::run(cx, command),
             Command::Bundle(command) => bundle::run(cx, command),
             Command::Audit(args) => audit::run(cx, &args),

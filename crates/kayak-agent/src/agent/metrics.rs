@@ -31,6 +31,7 @@ use crate::client::cluster;
 use crate::client::http_client::Connection;
 use crate::client::https_server::{Failure, Server, Stream};
 use crate::client::tls::TlsClient;
+use crate::network::policies;
 use crate::status::StatusStore;
 
 pub(crate) const SUBJECT: &str = "server of metrics";
@@ -90,9 +91,10 @@ impl Endpoint {
         }
         if request.uri().path() == "/metrics" {
             let (status, failovers) = (self.status_store.status(), self.status_store.failovers());
+            let dropped = policies::dropped_packets().await?;
             return Ok(text(
                 StatusCode::OK,
-                tokio::task::spawn_blocking(move || own::render(&status, failovers)).await??,
+                tokio::task::spawn_blocking(move || own::render(&status, failovers, dropped)).await??,
             ));
         }
         let component = request.uri().path().strip_prefix("/metrics/").unwrap_or_default();

@@ -16,7 +16,7 @@ use crate::membership::role::Role;
 use crate::membership::{controllers, remote_members, replicas, role, settings};
 use crate::network::api_address::{self, ApiAddress};
 use crate::network::vip::Vip;
-use crate::network::{address, load_balancer, nat_exemption, pod_network, services, vip};
+use crate::network::{address, load_balancer, nat_exemption, pod_network, policies, services, vip};
 use crate::node::databases::Databases;
 use crate::node::devices::Devices;
 use crate::node::{crash_loop, disk, images, packages, programs, registration};
@@ -60,6 +60,7 @@ impl Agent {
         let addresses = (config.addresses().collect(), config.interface.clone());
         runner.part("address", Some(addresses), watch_addresses);
         runner.part("pod network", Some(config.clone()), pod_network::keep);
+        runner.part_with_tasks("NetworkPolicies", policies::Settings::of(config), policies::start);
         runner.part("copies of databases", Some(()), |(), status| Databases::of_node().keep_copies(status));
         runner.part("certificates", Some(config.controller.is_some()), certificates::run);
         let image_server = config.controller.as_ref().and_then(|controller| controller.images);

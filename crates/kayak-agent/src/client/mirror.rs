@@ -143,6 +143,15 @@ impl<T: Clone + PartialEq + Send + Sync + 'static> Mirror<T> {
         self.current().await
     }
 
+    /// Returns the objects as the API last reported them; `None` before the first complete list.
+    pub(crate) fn latest(&mut self) -> Option<Vec<T>> {
+        self.state.borrow_and_update().objects.as_ref().map(|objects| objects.values().cloned().collect())
+    }
+
+    pub(crate) fn has_listed(&self) -> bool {
+        self.state.borrow().objects.is_some()
+    }
+
     pub(crate) fn is_current(&self) -> bool {
         self.state.borrow().is_current
     }

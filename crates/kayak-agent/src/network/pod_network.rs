@@ -1,7 +1,7 @@
 //! Sets up this node's part of the pod network when the API has assigned the node's pod ranges: the configuration of the
 //! CNI plugins, and the node's end of the tunnels to other nodes.
 
-mod conflist;
+pub(crate) mod conflist;
 pub(crate) mod link;
 mod tunnel;
 
@@ -106,7 +106,7 @@ fn configure_plugins(
         None => link::mtu(config.address),
     };
     let mtu = mtu.map_err(PodNetworkError::Link)?.saturating_sub(network.overhead);
-    let text = Conflist { ranges, mtu }.render();
+    let text = Conflist { ranges, mtu, has_policies: network.policies }.render();
     let path = Path::new(CNI_CONFIG_DIR).join(FILE);
     // The Node's status changes often, and the runtime reads the file after every write. Earlier versions let everybody
     // read it.

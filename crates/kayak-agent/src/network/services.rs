@@ -1,7 +1,6 @@
 //! Services of the type `LoadBalancer`. A controller assigns their addresses ([`controller`]). Each node announces those
 //! that name it, or reports which of their ports are free at its own addresses.
 
-mod conntrack;
 pub(crate) mod controller;
 mod liveness;
 pub(crate) mod machine;

@@ -19,8 +19,8 @@ pub const STORAGE_CLASS: &str = "local-path";
 pub const METRICS_API: &str = "v1beta1.metrics.k8s.io";
 /// The service account for Prometheus.
 pub const MONITORING_ACCOUNT: &str = "kayak-monitoring";
-/// The admission policy that warns of NetworkPolicies that nothing enforces.
-pub const NETWORK_POLICY_WARNING: &str = "kayak-network-policies";
+/// The role by which nodes enforce NetworkPolicies, or else the admission policy that warns that nothing does.
+pub const NETWORK_POLICIES: &str = "kayak-network-policies";
 /// The admission policy that keeps the label of controllers from workers.
 pub const WORKERS_POLICY: &str = "kayak-workers";
 

@@ -4,6 +4,10 @@
 pub const NODE_CONFIG: &str = "/etc/kubernetes/kayak/node.json";
 /// The agent's status: a connection gets one JSON [`Status`](crate::node::Status) a line, now and at every change.
 pub const STATUS_SOCKET: &str = "/run/kayak/agent.sock";
+/// Where the CNI plugin asks the agent to load a new pod's NetworkPolicies.
+pub const POLICIES_SOCKET: &str = "/run/kayak/policies.sock";
+/// The NetworkPolicies for a start without the API.
+pub const POLICIES_FILE: &str = "/var/lib/kayak/network-policies.json";
 /// The kayak program in a node: first process, agent and tools.
 pub const BINARY: &str = "/usr/bin/kayak";
 /// The directory with the copy of the program that control-plane pods mount.

@@ -48,6 +48,7 @@ pub const EFFECTS: &[(&str, Effect)] = &[
     ("network.services", Effect::Refused(ADDRESSES)),
     ("network.provider", Effect::Rollout),
     ("network.backend", Effect::Rollout),
+    ("network.policies", Effect::Rollout),
     ("network.domain", Effect::Refused("running pods and their tokens contain the domain")),
     ("network.nameservers", Effect::Rollout),
     ("network.proxy", Effect::Rollout),

@@ -31,6 +31,11 @@ pub struct Network {
     pub provider: NetworkProvider,
     /// How flannel sends packets of pods from node to node.
     pub backend: NetworkBackend,
+    /// Whether nodes enforce NetworkPolicies. With `true`, the default, every node may read all pods and namespaces. Unused
+    /// with `provider: none`.
+    #[serde(skip_serializing_if = "Clone::clone")]
+    #[schemars(example = true)]
+    pub policies: bool,
     /// DNS domain of the cluster.
     pub domain: String,
     /// DNS servers for names outside the cluster. Default: the machine's servers, read at each start.
@@ -116,6 +121,7 @@ impl Default for Network {
             services: range(96, 0, 16),
             provider: NetworkProvider::default(),
             backend: NetworkBackend::default(),
+            policies: true,
             domain: "cluster.local".into(),
             nameservers: None,
             proxy: ProxyServer::default(),

@@ -38,6 +38,8 @@ pub struct Running {
     /// CustomResourceDefinitions.
     pub definitions: Fact<Vec<Value>>,
     pub pods: Fact<Vec<Value>>,
+    /// NetworkPolicies, as `NAMESPACE/NAME`.
+    pub network_policies: Fact<Vec<String>>,
     /// The disk with the data of each node.
     pub disks: Fact<Vec<Disk>>,
     /// The [format](crate::base::format) of the kayak that changed the cluster last.
@@ -87,7 +89,7 @@ impl Upgrade {
     pub fn new(cluster: &Cluster, containerd: &str, running: &Running, plan: Plan) -> Self {
         let components = changes(&running.versions, &cluster.images, containerd);
         Self {
-            findings: check::findings(&components, running),
+            findings: check::findings(&components, running, &plan),
             seconds: seconds(&plan, cluster.controllers().count()),
             restarting_pods: running.pods.known().ok().map(|pods| restarting_pods(&plan, pods)),
             point_of_no_return: point_of_no_return(&plan, &components, running.format),

@@ -6,7 +6,7 @@ use super::observed::{Fact, Observed, node_id};
 use super::phase::{Phase, PhaseId, Step};
 use crate::base::names::{
     FLANNEL, KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_PROXY, KUBE_SCHEDULER, METRICS_API,
-    MONITORING_ACCOUNT, NETWORK_POLICY_WARNING, STORAGE_CLASS, WORKERS_POLICY,
+    MONITORING_ACCOUNT, NETWORK_POLICIES, STORAGE_CLASS, WORKERS_POLICY,
 };
 use crate::config::add_on_names;
 use crate::object::ObjectId;
@@ -57,7 +57,7 @@ fn is_former_secret(id: &ObjectId) -> bool {
 pub fn is_optional(id: &ObjectId) -> bool {
     // Roles are called `kayak:NAME` or `kayak:NAME:PURPOSE`.
     let name = id.name.split(':').nth(1).unwrap_or(&id.name);
-    let others = [METRICS_API, MONITORING_ACCOUNT, NETWORK_POLICY_WARNING, STORAGE_CLASS, WORKERS_POLICY];
+    let others = [METRICS_API, MONITORING_ACCOUNT, NETWORK_POLICIES, STORAGE_CLASS, WORKERS_POLICY];
     if is_of_users(id) {
         return id.kind == "ServiceAccount" && name == MONITORING_ACCOUNT;
     }

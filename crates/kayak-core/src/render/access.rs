@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::base::names::{
     ADMINS_GROUP, AGENTS_GROUP, CANDIDATES_KEY, CLUSTER_CONFIG_KEY, CLUSTER_CONFIG_MAP,
     CONTROLLER_AGENTS_GROUP, CONTROLLER_LABEL, CONTROLLERS_CONFIG_MAP, INVITATION_CONFIG_MAP,
-    JOINED_CONFIG_MAP, LEADER_ELECTED, MACHINE_LABEL, NODES_CONFIG_MAP, RESERVED_KEY,
+    JOINED_CONFIG_MAP, LEADER_ELECTED, MACHINE_LABEL, NETWORK_POLICIES, NODES_CONFIG_MAP, RESERVED_KEY,
     SHARED_SECRETS_CONFIG_MAP, VIP_LEASE, WORKER_LABEL,
 };
 use crate::base::ports::API_PORT;
@@ -37,7 +37,7 @@ pub fn namespaces() -> Vec<Object> {
 }
 
 /// Rights of kubelets, of the API server at kubelets, and of the agents.
-pub fn rights() -> Vec<Object> {
+pub fn rights(cluster: &Cluster) -> Vec<Object> {
     const SELF_RENEWAL: &str = "system:certificates.k8s.io:certificatesigningrequests:selfnodeclient";
     [
         cluster_role_binding("kayak:admins", "cluster-admin", &group(ADMINS_GROUP)),
@@ -78,7 +78,23 @@ pub fn rights() -> Vec<Object> {
         // RBAC cannot restrict `create` by name.
         { "apiGroups": ["coordination.k8s.io"], "resources": ["leases"], "verbs": ["create"] },
     ])))
+    .chain(cluster.enforces_policies().then(rights_for_policies).into_iter().flatten())
     .collect()
+}
+
+/// Whether an object is the binding that a cluster has while its nodes enforce NetworkPolicies.
+pub fn is_policy_binding(id: &ObjectId) -> bool {
+    id.kind == "ClusterRoleBinding" && id.name == NETWORK_POLICIES
+}
+
+/// Agents enforce NetworkPolicies with the kubelet's identity. RBAC cannot restrict them to the pods' labels and addresses.
+fn rights_for_policies() -> [Object; 2] {
+    let rules = json!([
+        { "apiGroups": ["networking.k8s.io"], "resources": ["networkpolicies"], "verbs": ["list", "watch"] },
+        { "apiGroups": [""], "resources": ["namespaces", "pods"], "verbs": ["list", "watch"] },
+    ]);
+    let binding = cluster_role_binding(NETWORK_POLICIES, NETWORK_POLICIES, &group("system:nodes"));
+    [cluster_role(NETWORK_POLICIES, &rules), binding]
 }
 
 /// The ConfigMap with the cluster's configuration.

@@ -12,7 +12,7 @@ use ipnet::IpNet;
 use serde_json::{Value, json};
 
 use crate::base::names::{
-    ETCD_CLIENT_SIGNER, ETCD_MEMBER_SIGNER, JOINED_CONFIG_MAP, NETWORK_POLICY_WARNING, SHARED_SECRETS_SIGNER,
+    ETCD_CLIENT_SIGNER, ETCD_MEMBER_SIGNER, JOINED_CONFIG_MAP, NETWORK_POLICIES, SHARED_SECRETS_SIGNER,
     WORKERS_POLICY,
 };
 use crate::base::ports;
@@ -115,7 +115,7 @@ pub(crate) fn everywhere(cluster: &Cluster) -> Vec<Object> {
 /// A policy that is ignored silently gives a false sense of security.
 fn network_policies(cluster: &Cluster) -> Option<Rule<'static>> {
     cluster.ignored_policies().map(|reason| Rule {
-        name: NETWORK_POLICY_WARNING,
+        name: NETWORK_POLICIES,
         requests: vec![resources("networking.k8s.io", "v1", &["networkpolicies"], &["CREATE", "UPDATE"])],
         message: format!("'this NetworkPolicy is stored, but not enforced: {reason}'"),
         warns: true,

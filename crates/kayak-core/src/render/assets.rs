@@ -247,7 +247,7 @@ fn manifests(cluster: &Cluster, keys: &KeyStore) -> Result<Vec<(String, Vec<Obje
     facts.extend(shared_secrets::digest_object(cluster, keys)?);
     let mut manifests = vec![
         ("00-namespaces".to_owned(), access::namespaces()),
-        ("01-rights".to_owned(), access::rights()),
+        ("01-rights".to_owned(), access::rights(cluster)),
         ("02-facts".to_owned(), facts),
         ("03-component-objects".to_owned(), component::extra_objects(cluster)),
         ("11-config".to_owned(), each(workload::config_map)),

@@ -161,6 +161,7 @@ fn config(cluster: &Cluster, node: &Node) -> NodeConfig {
             provider: network.provider,
             pod_cidrs: cluster.config.network.pods.all().collect(),
             overhead: cluster.tunnel_overhead(),
+            policies: cluster.enforces_policies(),
             kubeconfig: KUBELET_KUBECONFIG.into(),
         }),
         // A worker's agent uses the kubelet's identity, which the kubelet renews.

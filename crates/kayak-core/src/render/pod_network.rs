@@ -6,6 +6,8 @@
 use crate::cluster::Cluster;
 use crate::config::NetworkProvider;
 use crate::node::PodNetworkConfig;
+use crate::object::Object;
+use crate::render::access::is_policy_binding;
 use crate::render::component::flannel;
 pub use crate::render::component::network::{PodNetwork, TunnelEndpoint};
 
@@ -24,13 +26,21 @@ impl Cluster {
         self.config.network.provider.pod_network()
     }
 
+    /// Whether the agents enforce NetworkPolicies. A pod network that the owner installs has to do that itself.
+    pub fn enforces_policies(&self) -> bool {
+        self.pod_network().is_some() && self.config.network.policies
+    }
+
     /// Returns why NetworkPolicies are not enforced, and what to do.
-    pub fn ignored_policies(&self) -> Option<String> {
-        let network = self.pod_network().filter(|network| !network.has_network_policies)?;
-        Some(format!(
-            "{} lets all pods reach each other; set `network.provider: none` and install Cilium or Calico",
-            network.name
-        ))
+    pub fn ignored_policies(&self) -> Option<&'static str> {
+        (self.pod_network().is_some() && !self.config.network.policies)
+            .then_some("`network.policies` is `false`; change it with `kayak config edit`")
+    }
+
+    /// The same for a running cluster, which an earlier kayak may have rendered as `objects`.
+    pub fn ignored_policies_of(&self, objects: &[Object]) -> Option<&'static str> {
+        let is_outdated = self.enforces_policies() && !objects.iter().any(|it| is_policy_binding(&it.id()));
+        self.ignored_policies().or(is_outdated.then_some("the cluster needs `kayak upgrade`"))
     }
 
     /// Bytes that tunnels between nodes take off the MTU. A single node reserves them too: its pods keep their MTU when

@@ -18,6 +18,7 @@ pub(crate) const CHANGES: &[(&str, &str, &str)] = &[
     ("network.services", "", "network: { services: 10.97.0.0/16 }"),
     ("network.provider", "", "network: { provider: none }"),
     ("network.backend", "", "network: { backend: host-gw }"),
+    ("network.policies", "", "network: { policies: false }"),
     ("network.domain", "", "network: { domain: home.arpa }"),
     ("network.nameservers", "", "network: { nameservers: [192.0.2.7] }"),
     ("network.proxy", "", "network: { proxy: { https: \"http://192.0.2.8:3128\" } }"),

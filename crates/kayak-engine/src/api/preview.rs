@@ -56,10 +56,7 @@ fn controller_label(api_server: &DynamicObject) -> Option<ControllerLabel> {
 }
 
 pub(crate) async fn nodes(client: &kube::Client) -> Result<Vec<Value>, ApiError> {
-    let nodes: Api<DynamicObject> = Api::all_with(client.clone(), &resource("v1", "Node"));
-    let fail = |source| ApiError::List { kind: "Node".into(), source: Box::new(source) };
-    let nodes = nodes.list(&ListParams::default()).await.map_err(fail)?;
-    Ok(nodes.into_iter().map(super::whole).collect())
+    super::list(client, "v1", "Node").await
 }
 
 pub async fn preview_one(

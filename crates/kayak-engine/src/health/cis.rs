@@ -10,7 +10,7 @@ use kayak_core::cluster::Cluster;
 use kayak_core::health::cis::{ClusterFacts, FileFact};
 use kayak_core::render::assets::KUBECONFIG;
 use kube::Api;
-use kube::api::{DynamicObject, ListParams, PostParams};
+use kube::api::PostParams;
 use serde_json::Value;
 
 use crate::api::{self, ApiError};
@@ -37,8 +37,6 @@ pub enum CisError {
     Node(#[from] AuditError),
     #[error(transparent)]
     Api(#[from] ApiError),
-    #[error("failed to list objects of the kind {kind}")]
-    List { kind: &'static str, source: Box<kube::Error> },
     #[error("failed to get the administrator's groups from the API")]
     Administrator(#[source] Box<kube::Error>),
     #[error(transparent)]
@@ -66,10 +64,7 @@ pub async fn collect(
 async fn objects(client: &kube::Client) -> Result<BTreeMap<&'static str, Vec<Value>>, CisError> {
     let mut objects = BTreeMap::new();
     for (version, kind) in KINDS {
-        let all: Api<DynamicObject> = Api::all_with(client.clone(), &api::resource(version, kind));
-        let list = all.list(&ListParams::default()).await;
-        let list = list.map_err(|source| CisError::List { kind, source: Box::new(source) })?;
-        objects.insert(kind, list.items.into_iter().map(api::whole).collect());
+        objects.insert(kind, api::list(client, version, kind).await?);
     }
     Ok(objects)
 }

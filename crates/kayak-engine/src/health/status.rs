@@ -125,7 +125,7 @@ impl Report {
             etcd: etcd::report(cluster, answers),
             balancers: cluster.nodes.iter().map(|node| balancers::report(node, answers)).collect(),
             vip: vip::report(cluster, answers),
-            applications: applications::report(cluster, answers),
+            applications: applications::report(cluster, objects, answers),
             components: cluster.nodes.iter().flat_map(|node| nodes::components(node, answers)).collect(),
             nodes: {
                 nodes.extend(joined);

@@ -10,6 +10,7 @@ use kayak_core::base::format;
 use kayak_core::base::names::{CONTAINERD, KUBELET};
 use kayak_core::operations::upgrade::{DeprecatedApi, Running};
 use kayak_core::plan::Fact;
+use kayak_core::policy::Policy;
 use kayak_core::render::assets::{AssetsError, CLUSTER_FILE, Content};
 
 pub use rehearsal::{Rehearsal, rehearse};
@@ -30,11 +31,15 @@ pub async fn observe(cluster: &ClusterHandle) -> Result<Running, UpgradeError> {
     let (client, kubeconfig) = (cluster.client(), cluster.assets.kubeconfig());
     let nodes: Vec<_> = cluster.assets.cluster.nodes.iter().map(|node| cluster.node_id(&node.name)).collect();
     let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-    let (report, deprecated_apis, definitions, pods, disks) = tokio::join!(
+    let (report, deprecated_apis, definitions, pods, network_policies, disks) = tokio::join!(
         Box::pin(status::report(cluster)),
         within("the API", TIMEOUT, Box::pin(deprecated_apis(&kubeconfig))),
         within("the API", TIMEOUT, list(client, definitions)),
         within("the API", TIMEOUT, list(client, "/api/v1/pods")),
+        within("the API", TIMEOUT, async {
+            let policies = list(client, "/apis/networking.k8s.io/v1/networkpolicies").await?;
+            Ok(policies.iter().map(|policy| Policy::of(policy).id()).collect())
+        }),
         try_join_all(nodes.iter().map(|node| cluster.driver.disk(node, None))),
     );
     let report = report?;
@@ -49,6 +54,7 @@ pub async fn observe(cluster: &ClusterHandle) -> Result<Running, UpgradeError> {
         deprecated_apis,
         definitions,
         pods,
+        network_policies,
         disks,
         format: format.unwrap_or(format::FORMAT),
     })

@@ -16,7 +16,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         &["status", "dashboard", "monitoring", "audit", "certs", "support", "recover"],
     ),
     ("Keep the data of a cluster", &["backup", "restore", "etcd", "admin"]),
-    ("Use a cluster", &["kubectl", "kubeconfig", "forward", "image", "node"]),
+    ("Use a cluster", &["kubectl", "kubeconfig", "forward", "image", "node", "network"]),
     ("Learn and test", &["phases", "drill", "render", "start"]),
     ("Manage kayak", &["bundle", "completions", "man"]),
 ];
@@ -77,7 +77,7 @@ mod tests {
     use crate::commands::without_json;
 
     const WITH_JSON: &str = "\
-        backup get, backup keygen, backup list, backup show, restore, dashboard, monitoring, admin export, admin import, admin take-over, forward, \
+        backup get, backup keygen, backup list, backup show, restore, dashboard, monitoring, network check, admin export, admin import, admin take-over, forward, \
         etcd adopt, etcd defrag, etcd members, etcd move-leader, etcd status, \
         audit, bundle build, bundle export, bundle import, bundle ls, bundle pull, bundle push, bundle verify, \
         certs renew, certs rotate-ca, config diff, \

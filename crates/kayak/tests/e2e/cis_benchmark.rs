@@ -17,6 +17,9 @@ pub fn cis_benchmark_reports_no_unexplained_failure(cluster: &Cluster) {
     let failed =
         checks.iter().filter(|check| check["result"] == "fail").filter_map(|check| check["id"].as_str());
     let accepted = kayak_core::health::cis::ACCEPTED.iter().flat_map(|accepted| accepted.checks).copied();
+    // Its exception is for `network.policies: false`.
+    assert!(checks.iter().any(|check| check["id"] == "5.3.1" && check["result"] == "pass"), "{report}");
+    let accepted = accepted.filter(|check| *check != "5.3.1");
     assert_eq!(
         failed.collect::<BTreeSet<_>>(),
         accepted.collect(),

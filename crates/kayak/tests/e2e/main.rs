@@ -41,6 +41,7 @@ mod nft_versions;
 mod node;
 mod pivot;
 mod pod_network;
+mod policies;
 mod power_loss;
 mod preflight;
 mod processes;
@@ -107,6 +108,7 @@ const ONE_NODE: Scenarios<stage::OnCluster> = scenarios![
     workloads::web_server_is_reachable_by_name_and_node_port,
     workloads::volumes_mount_propagation_and_jobs_work,
     workloads::claims_load_balancers_and_metrics_work_by_default,
+    policies::policies_apply_from_the_first_packet_and_outlive_the_agent,
     cis_benchmark::cis_benchmark_reports_no_unexplained_failure,
     cis_benchmark::audit_log_records_watches_of_secrets,
     node::every_listener_has_an_owner_and_a_narrow_address,
@@ -152,6 +154,7 @@ const OWN_CLUSTER: Scenarios<fn()> = scenarios![
 /// Scenarios on the shared cluster of three controllers and three workers.
 const SIX_NODES: Scenarios<stage::OnCluster> = scenarios![
     six_nodes::nodes::up_ends_when_all_configured_nodes_work,
+    policies::new_pods_wait_for_the_rules_of_other_nodes,
     six_nodes::api_rollout::clients_lose_no_request_while_api_servers_roll_out,
     six_nodes::nodes::worker_is_added_drained_and_removed_when_dead,
     six_nodes::faults::partitioned_leader_accepts_no_writes,
@@ -189,6 +192,8 @@ const ONE_NODE_SOAK: Scenarios<stage::OnCluster> = scenarios![
     repairs::deleted_node_is_registered_again,
     // `kayak-core/tests/checkpoints/user_pods.rs`, and unit tests in `kayak-agent/src/control_plane/checkpoint/user_pods`.
     checkpoints::marked_pods_run_without_an_api_and_cluster_recovers,
+    // `kayak-core/src/policy/view/tests.rs` says whose permissions a checkpoint has.
+    policies::checkpoints_are_isolated_without_an_api,
     // `control_plane::clients_lose_no_request_while_etcd_gets_a_new_flag` restarts the member in the same way.
     upgrade::etcd_gets_a_new_image_without_a_lost_request,
     // The scenarios of `make soak PART=upgrades` rehearse without a finding.
@@ -210,6 +215,10 @@ const OWN_CLUSTER_SOAK: Scenarios<fn()> = scenarios![
     settings::settings_take_effect,
     // Unit tests in `kayak-core/src/node/disk.rs`, and in `disk.rs` and `volumes.rs` of kayak-agent.
     disks::full_disk_is_named_and_stops_no_control_plane,
+    // `home_server::node_is_a_machine_…` ends pods in the same way, with `stop`.
+    home_server::reboot_and_restore_end_pods_in_order,
+    // `kayak-core/tests/planning` and `tests/simulator` change the setting.
+    policies::setting_turns_enforcement_off_and_on,
     // `six_nodes::nodes::up_ends_…` checks the taint of controllers.
     settings::first_worker_strands_no_volume,
     // `edits::` changes objects and files of the shared cluster.
@@ -320,12 +329,18 @@ const UPGRADES_SOAK: Scenarios<fn()> = scenarios![
     upgrade::controller_that_joined_gets_a_new_image_of_etcd,
 ];
 
+/// `policies::policies_apply_…` and `policies::new_pods_wait_…` are the cheaper tests.
+const POLICIES_SOAK: Scenarios<fn()> = scenarios![
+    policies::benchmark::costs_of_policies_are_measured,
+    conformance::upstream_tests_of_network_policies_pass
+];
+
 /// They need the cross-built binary and bundle.
 const ARM64_SOAK: Scenarios<fn()> =
     scenarios![vm::arm64::every_program_runs, vm::arm64::cluster_comes_up_and_serves_a_page];
 
 /// Ordered by cost, so that most errors are found early.
-fn stages() -> [Stage; 12] {
+fn stages() -> [Stage; 13] {
     [
         Stage::separate("alone", 1, ALONE, ALONE_SOAK),
         Stage::shared("one-node", pivot::bring_up, ONE_NODE, ONE_NODE_SOAK),
@@ -343,6 +358,7 @@ fn stages() -> [Stage; 12] {
             scenarios![vm::debian::stock_machine_serves_its_page_after_a_power_cut],
         ),
         Stage::separate("arm64", 1, &[], ARM64_SOAK),
+        Stage::separate("policies", 1, &[], POLICIES_SOAK),
         Stage::separate("conformance", 1, &[], scenarios![conformance::upstream_conformance_tests_pass]),
     ]
 }

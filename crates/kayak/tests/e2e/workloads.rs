@@ -1,6 +1,6 @@
 //! What users run: images, Services, volumes, jobs.
 
-use crate::cluster::{Cluster, FIRST, eventually, expect, show};
+use crate::cluster::{Cluster, FIRST, eventually, show};
 use crate::{image, web};
 
 pub fn images_in_oci_layout_are_loaded(cluster: &Cluster) {
@@ -148,27 +148,14 @@ pub const NOTES: &str = include_str!("../applications/notes.yaml");
 pub fn claims_load_balancers_and_metrics_work_by_default(cluster: &Cluster) {
     cluster.apply(NOTES);
     cluster.kubectl(&["create", "service", "loadbalancer", "ssh", "--tcp=22"]);
-    let policy = "{ apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: { name: deny }, spec: { podSelector: {} } }";
-    expect(0, &mut cluster.apply_command(&format!("---\n{policy}")), &["Warning", "not enforced"]);
     cluster.wait_for(&["events", "--for=service/ssh"], |events| events.contains("22/tcp is reserved"));
     let address = cluster.api().replace("6443", "80");
     assert!(eventually("the load balancer", || web::fetch(&address)).contains("started"));
-    cluster.expect(
-        0,
-        &["status", "--verbose"],
-        &["not enforced (default/deny)", "`default/ssh` has no address", "CAPACITY"],
-    );
+    cluster.expect(0, &["status", "--verbose"], &["`default/ssh` has no address", "CAPACITY"]);
     cluster.expect(0, &["audit"], &["default/notes", "80/tcp"]);
     cluster.expect(2, &["down"], &["default/data-notes-0 (", "nothing was changed"]);
     cluster.wait_for(&["top", "pods", "-n", "kube-system"], |pods| pods.contains("etcd"));
-    cluster.kubectl(&[
-        "delete",
-        "statefulset/notes",
-        "service/notes",
-        "service/ssh",
-        "networkpolicy/deny",
-        "pvc/data-notes-0",
-    ]);
+    cluster.kubectl(&["delete", "statefulset/notes", "service/notes", "service/ssh", "pvc/data-notes-0"]);
     cluster.wait_for(&["get", "persistentvolumes"], str::is_empty);
     assert_eq!(cluster.shell(FIRST, &["ls", "/var/volumes"]), "");
 }

@@ -41,7 +41,11 @@ impl Page {
     }
 }
 
-pub(super) fn render(status: &Status, failovers: usize) -> Result<String, Failure> {
+pub(super) fn render(
+    status: &Status,
+    failovers: usize,
+    dropped: Vec<(String, u64)>,
+) -> Result<String, Failure> {
     let mut page = Page::default();
     let ready = status.units.iter().map(|(name, unit)| (name, u8::from(unit.ready)));
     page.each("unit_ready", "Whether containerd or the kubelet is healthy.", "unit", ready);
@@ -55,6 +59,12 @@ pub(super) fn render(status: &Status, failovers: usize) -> Result<String, Failur
     page.each("checkpoint_saved", "Whether there is a checkpoint.", "component", saved);
     let active = status.checkpoints.iter().map(|(name, it)| (name, u8::from(it.active)));
     page.each("checkpoint_active", "Whether the checkpoint replaces the pod.", "component", active);
+    page.each(
+        "network_policy_dropped_packets_total",
+        "Packets that NetworkPolicies have denied.",
+        "direction",
+        dropped,
+    );
     page.one("problems", "Unresolved problems of the agent.", status.troubles.len());
     page.each("certificate_expiry_days", "Days until a certificate expires.", "file", days_left()?);
     if let Some(last) = status.etcd.as_ref().and_then(|member| member.last_backup.as_ref()) {

@@ -11,6 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use super::*;
+use crate::network::nftables::run as nft;
 use crate::testing::{ip, node_config, runs_in_network_namespace};
 
 const NODE: &str = "10.0.0.2";
@@ -43,6 +44,7 @@ fn controller() -> NodeConfig {
             provider: NetworkProvider::Flannel,
             pod_cidrs,
             overhead: 70,
+            policies: true,
             kubeconfig: String::new(),
         }),
         controller: Some(Controller {

@@ -12,7 +12,8 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::Value;
 use tokio::sync::oneshot;
 
-use super::{Failure, conntrack};
+use super::Failure;
+use crate::network::conntrack;
 use crate::system::command;
 
 /// Returns the permanent addresses of the interfaces, and which ports of the Services are free there.

@@ -37,7 +37,7 @@ pub const ACCEPTED: &[Accepted] = &[
     },
     Accepted {
         checks: &["5.3.1"],
-        reason: "flannel ignores network policies; with `network.provider: none` you can install a pod network that supports them",
+        reason: "`network.policies` is `false`, or the cluster still needs `kayak upgrade`",
         applies: pod_network_ignores_policies,
     },
 ];

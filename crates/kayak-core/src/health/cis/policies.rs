@@ -5,6 +5,7 @@ use serde_json::Value;
 use super::facts::{ClusterFacts, called};
 use super::rights::{self, Right};
 use super::{Check, Expected, Outcome, Test, Verdict, check, some_of};
+use crate::base::names::NETWORK_POLICIES;
 use crate::object::list;
 use crate::render::pod_network;
 
@@ -225,14 +226,22 @@ fn enforced(facts: &ClusterFacts, level: &str) -> Outcome {
     }
 }
 
+fn has_own_pod_network(facts: &ClusterFacts) -> bool {
+    pod_network::ALL.iter().any(|network| facts.processes(network.program).next().is_some())
+}
+
+/// Nodes have the role exactly if they enforce policies.
 pub(super) fn pod_network_ignores_policies(facts: &ClusterFacts) -> bool {
-    let mut without_policies = pod_network::ALL.iter().filter(|network| !network.has_network_policies);
-    without_policies.any(|network| facts.processes(network.program).next().is_some())
+    let is_granted =
+        facts.of("ClusterRoleBinding").iter().any(|it| it["metadata"]["name"] == NETWORK_POLICIES);
+    has_own_pod_network(facts) && !is_granted
 }
 
 fn network_policies_work(facts: &ClusterFacts) -> Outcome {
     if pod_network_ignores_policies(facts) {
         Outcome::new(Verdict::Fail, "the pod network ignores them")
+    } else if has_own_pod_network(facts) {
+        Outcome::new(Verdict::Pass, "the nodes' agents enforce them")
     } else {
         Outcome::new(Verdict::Manual, "does the pod network that you installed support them?")
     }
@@ -249,5 +258,9 @@ fn network_policies(facts: &ClusterFacts) -> Outcome {
             .any(|own| *own == namespace["metadata"]["name"])
     };
     let without = facts.of("Namespace").iter().filter(|namespace| !has(namespace));
-    Outcome::none_of(&without.map(called).collect::<Vec<_>>(), "these namespaces have none:")
+    match &without.map(called).collect::<Vec<_>>()[..] {
+        [] => Outcome::new(Verdict::Pass, "all have one"),
+        // Only the owner knows which connections the applications need.
+        names => Outcome::new(Verdict::Manual, format!("should these have one? {}", names.join(", "))),
+    }
 }

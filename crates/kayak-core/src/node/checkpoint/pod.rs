@@ -16,6 +16,8 @@ use serde_json::{Value, json};
 use super::uid;
 use crate::base::names::CHECKPOINT_PREFIX;
 
+/// Names the pod that a checkpoint is a copy of.
+pub const ORIGINAL_ANNOTATION: &str = "kayak/checkpoint-of";
 /// The liveness probe's `initialDelaySeconds`, since there is no startup probe.
 const FIRST_PROBE: u64 = 60;
 /// Seconds between SIGTERM and SIGKILL. A checkpoint stops when its successor is ready.
@@ -219,7 +221,7 @@ pub fn resolve(
             "uid": uid(component, node),
             // No workload, Service or disruption budget may select the checkpoint.
             "labels": { "app.kubernetes.io/name": name, "app.kubernetes.io/managed-by": "kayak" },
-            "annotations": { "kayak/checkpoint-of": pod["metadata"]["name"] },
+            "annotations": { ORIGINAL_ANNOTATION: pod["metadata"]["name"] },
         },
         "spec": spec,
     });

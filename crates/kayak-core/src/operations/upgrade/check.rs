@@ -12,6 +12,8 @@ use crate::health::preflight::{Finding, Findings};
 use crate::join::skew;
 use crate::node::disk::{self, GIB};
 use crate::object::list;
+use crate::plan::{Plan, Step};
+use crate::render::access::is_policy_binding;
 
 /// How many things one line lists.
 const LISTED: usize = 5;
@@ -43,7 +45,7 @@ impl DeprecatedApi {
     }
 }
 
-pub(super) fn findings(components: &[Change], running: &Running) -> Vec<Finding> {
+pub(super) fn findings(components: &[Change], running: &Running, plan: &Plan) -> Vec<Finding> {
     let mut found = Findings::default();
     if !running.unhealthy.is_empty() {
         found.error(
@@ -59,6 +61,7 @@ pub(super) fn findings(components: &[Change], running: &Running) -> Vec<Finding>
         check_apis(&kubernetes.to, running, &mut found);
     }
     check_definitions(running, &mut found);
+    check_policies(running, plan, &mut found);
     let disks = found.known("the free disk space", &running.disks);
     let needs: Vec<_> = disks.into_iter().flatten().map(|disk| (disk.clone(), GIB)).collect();
     if let Err(refusal) = disk::require("load the new images", &needs)
@@ -148,6 +151,22 @@ fn check_definitions(running: &Running, found: &mut Findings) {
     }
 }
 
+/// Lists the policies that begin to apply when the nodes get the right to read them.
+fn check_policies(running: &Running, plan: &Plan, found: &mut Findings) {
+    let mut steps = plan.phases.iter().flat_map(|phase| &phase.steps);
+    if steps.any(|step| matches!(step, Step::Apply(ids) if ids.iter().any(is_policy_binding)))
+        && let Some(policies) =
+            found.known("the NetworkPolicies", &running.network_policies).filter(|it| !it.is_empty())
+    {
+        found.warning(
+            "network-policies-begin",
+            format!("these NetworkPolicies will begin to apply: {}", policies.join(", ")),
+            "they have had no effect so far, so they may deny connections that your applications need",
+            "try connections with `kayak network check`, or set `network.policies: false`",
+        );
+    }
+}
+
 /// Joins the first few texts, and counts the others.
 fn first(texts: &[String]) -> String {
     let rest = texts.len().saturating_sub(LISTED);
@@ -160,8 +179,10 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::base::names::NETWORK_POLICIES;
     use crate::health::preflight::Severity;
-    use crate::plan::Fact;
+    use crate::object::ObjectId;
+    use crate::plan::{Fact, Phase, PhaseId};
 
     fn disks_of_three_nodes(available: u64) -> Fact<Vec<disk::Disk>> {
         Fact::Known(vec![disk::Disk { capacity: 100 * GIB, available, ..disk::Disk::default() }; 3])
@@ -174,6 +195,7 @@ mod tests {
             deprecated_apis: Fact::Known(BTreeSet::new()),
             definitions: Fact::Known(Vec::new()),
             pods: Fact::Known(Vec::new()),
+            network_policies: Fact::Known(vec!["shop/db".into()]),
             disks: disks_of_three_nodes(50 * GIB),
             format: crate::base::format::FORMAT,
         }
@@ -181,8 +203,18 @@ mod tests {
 
     fn names(from: &str, to: &str, running: &Running) -> Vec<std::borrow::Cow<'static, str>> {
         let change = |component| Change { component, from: [from.to_owned()].into(), to: to.into() };
-        let found = findings(&[change(KUBE_APISERVER), change(KUBELET)], running);
+        let found = findings(&[change(KUBE_APISERVER), change(KUBELET)], running, &Plan::default());
         found.into_iter().map(|finding| finding.name).collect()
+    }
+
+    #[test]
+    fn policies_are_listed_when_they_begin_to_apply() {
+        let binding =
+            ObjectId::new("rbac.authorization.k8s.io/v1", "ClusterRoleBinding", None, NETWORK_POLICIES);
+        let phase = Phase { id: PhaseId::Nodes, steps: vec![Step::Apply(vec![binding])], gate: Vec::new() };
+        let found = findings(&[], &running(), &Plan { phases: vec![phase], ..Plan::default() });
+        assert!(matches!(&found[..], [only] if only.found.ends_with("apply: shop/db")), "{found:?}");
+        assert!(findings(&[], &running(), &Plan::default()).is_empty());
     }
 
     #[test]
@@ -230,7 +262,7 @@ apiserver_request_total{group="policy"} 1"#;
         };
         assert_eq!(names("v1", "v2", &running), [UNHEALTHY, "disk-full", "stored-version-old"]);
         let unknown = Running { disks: Fact::Unknown("no answer".into()), ..running };
-        let found = findings(&[], &unknown);
+        let found = findings(&[], &unknown, &Plan::default());
         assert_eq!(found.last().unwrap().severity, Severity::Unknown);
     }
 }

@@ -37,7 +37,6 @@ pub const NETWORK: PodNetwork = PodNetwork {
     // Named after the VXLAN network's number, 1.
     links: &["flannel.1", "flannel-v6.1"],
     tables: &[("ip", "flannel-ipv4"), ("ip6", "flannel-ipv6")],
-    has_network_policies: false,
     tunnel_overhead,
     tunnel_endpoint,
     component,

@@ -23,7 +23,6 @@ pub struct PodNetwork {
     pub links: &'static [&'static str],
     /// The nftables tables that it makes there: family and name.
     pub tables: &'static [(&'static str, &'static str)],
-    pub has_network_policies: bool,
     /// Bytes that tunnels between nodes take off the MTU.
     pub tunnel_overhead: fn(&Cluster) -> u32,
     /// Computes a node's end of the tunnels from its pod ranges.

@@ -7,8 +7,8 @@ use serde_json::json;
 
 use crate::base::names::KUBELET;
 use crate::base::paths::{
-    CA_FILE, CNI_CONFIG_DIR, CRI_SOCKET, KUBELET_CONFIG, KUBELET_KUBECONFIG, KUBELET_PKI, MANIFEST_DIR,
-    RESOLV_CONF,
+    BINARY_DIR, CA_FILE, CNI_CONFIG_DIR, CRI_SOCKET, KUBELET_CONFIG, KUBELET_KUBECONFIG, KUBELET_PKI,
+    MANIFEST_DIR, RESOLV_CONF,
 };
 use crate::base::ports::KUBELET_HEALTH_PORT;
 use crate::cluster::{Cluster, Joined, Node};
@@ -182,7 +182,7 @@ runtime_type = "io.containerd.runc.v2"
 SystemdCgroup = false
 
 [plugins."io.containerd.cri.v1.runtime".cni]
-bin_dirs = ["/opt/cni/bin"]
+bin_dirs = ["/opt/cni/bin", "{BINARY_DIR}"]
 conf_dir = "{CNI_CONFIG_DIR}"
 
 [plugins."io.containerd.cri.v1.images"]

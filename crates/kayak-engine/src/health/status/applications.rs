@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use kayak_core::cluster::Cluster;
 use kayak_core::node::services::{Assignment, Summary};
+use kayak_core::object::Object;
 use kayak_core::plan::Fact;
 use kayak_core::plan::look::Storage;
 use serde::Serialize;
@@ -33,7 +34,7 @@ impl ApplicationsReport {
     }
 }
 
-pub(super) fn report(cluster: &Cluster, answers: &Answers) -> ApplicationsReport {
+pub(super) fn report(cluster: &Cluster, objects: &[Object], answers: &Answers) -> ApplicationsReport {
     let (mut storage, mut warnings) = (BTreeMap::new(), Vec::new());
     for node in answers.nodes.keys().filter(|_| cluster.config.storage.enabled) {
         match answers.look(node).ok().and_then(|look| look.storage.as_ref()) {
@@ -52,7 +53,7 @@ pub(super) fn report(cluster: &Cluster, answers: &Answers) -> ApplicationsReport
         }
     }
     let policies = &answers.api.evidence.network_policies;
-    if let Some(reason) = cluster.ignored_policies().filter(|_| !policies.is_empty()) {
+    if let Some(reason) = cluster.ignored_policies_of(objects).filter(|_| !policies.is_empty()) {
         warnings.push(format!("NetworkPolicies are not enforced ({}): {reason}", names(policies.clone())));
     }
     ApplicationsReport { storage, services, warnings }

@@ -10,6 +10,7 @@ use ipnet::IpNet;
 use kayak_core::base::dns::relay_address;
 use kayak_core::cluster::HostNetwork;
 use kayak_core::node::{NAT_EXEMPTION_TABLE, api_address_label, vip_label};
+use kayak_core::policy;
 use kayak_core::render::pod_network;
 use serde::Deserialize;
 
@@ -22,6 +23,7 @@ use crate::driver::{ClusterNetwork, ClusterSpec};
 pub(crate) fn component_tables() -> impl Iterator<Item = (&'static str, &'static str)> {
     let tables = [
         ("inet", NAT_EXEMPTION_TABLE),
+        ("inet", policy::TABLE),
         ("ip", "kube-proxy"),
         ("ip6", "kube-proxy"),
         ("ip", "cni_hostport"),

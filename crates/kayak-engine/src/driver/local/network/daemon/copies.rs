@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use kayak_core::node::NAT_EXEMPTION_TABLE;
 use kayak_core::node::services::publish_table;
+use kayak_core::policy;
 
 use crate::driver::local::network::{Tools, component_tables, tables};
 use crate::driver::local::{LocalError, command};
@@ -23,7 +24,8 @@ impl Copies {
         let mut names = match cluster.network {
             // The agent restores its own.
             ClusterNetwork::Host(_) => {
-                let others = component_tables().filter(|(_, table)| *table != NAT_EXEMPTION_TABLE);
+                let others = component_tables()
+                    .filter(|(_, table)| ![NAT_EXEMPTION_TABLE, policy::TABLE].contains(table));
                 others.map(|(family, table)| format!("{family} {table}")).collect()
             }
             ClusterNetwork::Bridge { .. } => vec![format!("inet {}", publish_table(&cluster.name))],
