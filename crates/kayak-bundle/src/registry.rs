@@ -97,7 +97,7 @@ pub struct Transfer {
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
     #[error("failed to start the client of the registry")]
-    Runtime(#[source] io::Error),
+    Proxy(#[source] io::Error),
     #[error("failed to read the CA certificates in `{file}`")]
     Ca { file: Utf8PathBuf, source: rustls_pki_types::pem::Error },
     #[error("failed to read the credentials of `{registry}` from `{file}`")]

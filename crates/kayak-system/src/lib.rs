@@ -4,3 +4,4 @@ pub mod descriptor;
 pub mod durable;
 pub mod netlink;
 pub mod pace;
+pub mod runtime;

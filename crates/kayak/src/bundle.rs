@@ -203,7 +203,7 @@ mod tests {
     }
 
     /// The control loop asks for the bundle from inside the runtime.
-    #[tokio::test]
+    #[tokio::test(flavor = "multi_thread")]
     async fn release_that_cannot_pull_explains_build_and_import() {
         let cache = tempfile::tempdir().unwrap();
         let options = Options::in_cache(Utf8Path::from_path(cache.path()).unwrap());

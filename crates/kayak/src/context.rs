@@ -45,12 +45,8 @@ pub struct Context {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum ContextError {
-    #[error("failed to start the asynchronous runtime")]
-    Runtime(#[source] std::io::Error),
-    #[error("the bundle's description names no image `{0}`")]
-    NoImage(&'static str),
-}
+#[error("the bundle's description names no image `{0}`")]
+struct NoImage(&'static str);
 
 impl Context {
     pub fn new(output: Output, cluster: Option<String>) -> Self {
@@ -234,23 +230,16 @@ impl Context {
     }
 }
 
+/// Waits for work whose errors `?` turns into a [`CommandError`].
 pub fn block_on<T>(work: impl Future<Output = Result<T, CommandError>>) -> Result<T, CommandError> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
-        .map_err(ContextError::Runtime)?;
-    let result = runtime.block_on(work);
-    // A pending read of the terminal would delay the exit until the next key.
-    runtime.shutdown_background();
-    result
+    kayak_system::runtime::block_on(work)
 }
 
 /// Returns the images of this version of kayak by tag, whether or not the bundle is built. `minor` is the version of
 /// Kubernetes, if not the default one.
 pub fn images(minor: Option<&str>) -> Result<Images, CommandError> {
     let catalog = Catalog::with_kubernetes(minor)?;
-    let image = |name| catalog.reference(name, None).ok_or(ContextError::NoImage(name));
+    let image = |name| catalog.reference(name, None).ok_or(NoImage(name));
     let kubernetes = image("kubernetes")?;
     let version = kubernetes.rsplit(':').next().unwrap_or_default();
     Ok(Images::of(version, image)?)

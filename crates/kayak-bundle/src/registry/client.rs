@@ -3,22 +3,21 @@
 use std::fs::File;
 use std::io::Write;
 use std::os::unix::fs::FileExt as _;
-use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread;
 use std::time::Duration;
 
 use camino::Utf8Path;
 use futures::{StreamExt as _, stream};
 use kayak_resolver::Proxy;
+use kayak_system::runtime::{RUNTIME, block_on};
 use oci_client::RegistryOperation;
 use oci_client::client::{BlobResponse, Certificate, CertificateEncoding, ClientConfig};
 use oci_client::errors::OciDistributionError;
 use oci_client::secrets::RegistryAuth;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::{self, PemObject as _};
-use tokio::runtime::Runtime;
+use tokio::task::JoinSet;
 
 use super::retry::retry;
 use super::{Access, Login, Reference, RegistryError, TransferEvent, TransferListener};
@@ -33,28 +32,15 @@ const PUSH_TIMEOUT: Duration = Duration::from_hours(1);
 const CHUNK: usize = 256 * 1024;
 
 pub(super) struct Client {
-    runtime: Runtime,
+    /// The task of the proxy, which ends with the client.
+    _proxy: JoinSet<std::io::Result<()>>,
     inner: oci_client::Client,
     auth: RegistryAuth,
     reference: oci_client::Reference,
 }
 
 impl Client {
-    /// Logs in, and runs `work` on a new thread: the caller's thread may belong to an asynchronous runtime, in which starting
-    /// another one panics.
-    pub(super) fn with<T: Send>(
-        reference: &Reference,
-        access: &Access,
-        operation: RegistryOperation,
-        work: impl FnOnce(&Self) -> Result<T, RegistryError> + Send,
-    ) -> Result<T, RegistryError> {
-        thread::scope(|scope| {
-            let worker = scope.spawn(move || work(&Self::log_in(reference, access, operation)?));
-            worker.join().unwrap_or_else(|panic| resume_unwind(panic))
-        })
-    }
-
-    fn log_in(
+    pub(super) fn log_in(
         reference: &Reference,
         access: &Access,
         operation: RegistryOperation,
@@ -64,9 +50,9 @@ impl Client {
             Some(Login { user, password }) => RegistryAuth::Basic(user, password),
             None => RegistryAuth::Anonymous,
         };
-        let proxy = Proxy::if_needed_for(registry).map_err(RegistryError::Runtime)?;
+        let proxy = Proxy::if_needed_for(registry).map_err(RegistryError::Proxy)?;
         let config = ClientConfig {
-            https_proxy: proxy.as_ref().map(Proxy::url).transpose().map_err(RegistryError::Runtime)?,
+            https_proxy: proxy.as_ref().map(Proxy::url).transpose().map_err(RegistryError::Proxy)?,
             tls_certs_only: access.ca.as_deref().map(authorities).transpose()?.unwrap_or_default(),
             // Registries disagree on the size of chunks, but all accept a blob in one request.
             use_monolithic_push: true,
@@ -80,31 +66,20 @@ impl Client {
         };
         // `Client::new` would ignore an invalid configuration.
         let inner = oci_client::Client::try_from(config).map_err(failed("set up TLS".to_owned()))?;
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(RegistryError::Runtime)?;
+        let mut tasks = JoinSet::new();
         if let Some(proxy) = proxy {
-            runtime.spawn(proxy.serve());
+            tasks.spawn_on(proxy.serve(), RUNTIME.handle());
         }
-        let log_in = || runtime.block_on(inner.auth(&reference, &auth, operation));
+        let log_in = || block_on(inner.auth(&reference, &auth, operation));
         retry(false, || log_in().map_err(failed(format!("connect to `{registry}`"))))?;
-        Ok(Self { runtime, inner, auth, reference })
-    }
-
-    fn send<T>(
-        &self,
-        action: &str,
-        request: impl AsyncFn() -> Result<T, OciDistributionError>,
-    ) -> Result<T, RegistryError> {
-        retry(true, || self.runtime.block_on(request()).map_err(failed(action.to_owned())))
+        Ok(Self { _proxy: tasks, inner, auth, reference })
     }
 
     /// Returns the manifest. The library verifies the digest of the reference, if it has one.
     pub(super) fn manifest(&self) -> Result<Vec<u8>, RegistryError> {
         let request =
             async || self.inner.pull_manifest_raw(&self.reference, &self.auth, &[MANIFEST_TYPE]).await;
-        Ok(self.send("get the manifest", request)?.0.into())
+        Ok(send("get the manifest", request)?.0.into())
     }
 
     pub(super) fn put_manifest(&self, content: &[u8]) -> Result<(), RegistryError> {
@@ -117,12 +92,12 @@ impl Client {
         );
         let media_type = || http::HeaderValue::from_static(MANIFEST_TYPE);
         let request = async || self.inner.push_manifest_raw(&reference, content.to_vec(), media_type()).await;
-        self.send("upload the manifest", request).map(drop)
+        send("upload the manifest", request).map(drop)
     }
 
     pub(super) fn has(&self, blob: &Digest) -> Result<bool, RegistryError> {
         let request = async || self.inner.blob_exists(&self.reference, &blob.to_string()).await;
-        self.send(&format!("look for blob `{blob}`"), request)
+        send(&format!("look for blob `{blob}`"), request)
     }
 
     /// Uploads a file. The registry verifies the digest.
@@ -149,7 +124,7 @@ impl Client {
             }));
             self.inner.push_blob_stream(&self.reference, chunks, &digest, Some(size)).await
         };
-        self.send(&format!("upload blob `{digest}`"), request).map(drop)
+        send(&format!("upload blob `{digest}`"), request).map(drop)
     }
 
     /// Writes a blob to `out`, and fails unless it has the size and the digest of its descriptor. A retry continues at the
@@ -168,7 +143,7 @@ impl Client {
             };
             // The limit keeps a registry from filling the disk.
             while size < blob.size
-                && let Some(chunk) = self.runtime.block_on(stream.next())
+                && let Some(chunk) = block_on(stream.next())
             {
                 let chunk =
                     chunk.map_err(|source| RegistryError::Download { blob: blob.digest.clone(), source })?;
@@ -195,19 +170,19 @@ impl Client {
     fn open(&self, blob: &Digest, offset: u64) -> Result<BlobResponse, RegistryError> {
         let digest = blob.to_string();
         let response = if offset == 0 {
-            self.runtime
-                .block_on(self.inner.pull_blob_stream(&self.reference, digest.as_str()))
-                .map(BlobResponse::Full)
+            block_on(self.inner.pull_blob_stream(&self.reference, digest.as_str())).map(BlobResponse::Full)
         } else {
-            self.runtime.block_on(self.inner.pull_blob_stream_partial(
-                &self.reference,
-                digest.as_str(),
-                offset,
-                None,
-            ))
+            block_on(self.inner.pull_blob_stream_partial(&self.reference, digest.as_str(), offset, None))
         };
         response.map_err(failed(format!("download blob `{digest}`")))
     }
+}
+
+fn send<T>(
+    action: &str,
+    request: impl AsyncFn() -> Result<T, OciDistributionError>,
+) -> Result<T, RegistryError> {
+    retry(true, || block_on(request()).map_err(failed(action.to_owned())))
 }
 
 fn failed(action: String) -> impl FnOnce(OciDistributionError) -> RegistryError {

@@ -35,27 +35,26 @@ impl Bundle {
         events: &TransferListener,
     ) -> Result<Transfer, RegistryError> {
         let _lock = Lock::beside(directory, || events(TransferEvent::Waiting))?;
-        Client::with(source, access, RegistryOperation::Pull, |client| {
-            let manifest = client.manifest()?;
-            let (config, layers) = parse(&manifest)?;
-            let index = download_index(client, &config)?;
+        let client = &Client::log_in(source, access, RegistryOperation::Pull)?;
+        let manifest = client.manifest()?;
+        let (config, layers) = parse(&manifest)?;
+        let index = download_index(client, &config)?;
 
-            let partial = Utf8PathBuf::from(format!("{directory}.partial"));
-            let layout = Layout::at(&partial);
-            layout.create()?;
-            let missing = link_present(&layers, &layout, directory)?;
-            let bytes = missing.iter().map(|layer| layer.compressed.size).fold(0, u64::saturating_add);
-            events(TransferEvent::Started { bytes });
-            for layer in missing {
-                download_layer(client, layer, &partial, events)?;
-            }
+        let partial = Utf8PathBuf::from(format!("{directory}.partial"));
+        let layout = Layout::at(&partial);
+        layout.create()?;
+        let missing = link_present(&layers, &layout, directory)?;
+        let bytes = missing.iter().map(|layer| layer.compressed.size).fold(0, u64::saturating_add);
+        events(TransferEvent::Started { bytes });
+        for layer in missing {
+            download_layer(client, layer, &partial, events)?;
+        }
 
-            layout.commit(&index)?;
-            layout.remove_blobs_except(&used_blobs(&partial, &layers)?)?;
-            previous::keep(directory, &index.manifests)?;
-            files::commit_directory(&partial, directory)?;
-            Ok(Transfer { reference: source.with_digest(&Digest::of(&manifest)), bytes })
-        })
+        layout.commit(&index)?;
+        layout.remove_blobs_except(&used_blobs(&partial, &layers)?)?;
+        previous::keep(directory, &index.manifests)?;
+        files::commit_directory(&partial, directory)?;
+        Ok(Transfer { reference: source.with_digest(&Digest::of(&manifest)), bytes })
     }
 }
 

@@ -66,21 +66,20 @@ impl Artifact {
     ) -> Result<Transfer, RegistryError> {
         let reference = self.reference(target)?;
         let Self { manifest, blobs } = self;
-        Client::with(target, access, RegistryOperation::Push, move |client| {
-            let mut missing = Vec::new();
-            for (blob, content) in blobs {
-                if !client.has(&blob.digest)? {
-                    missing.push((blob, content));
-                }
+        let client = Client::log_in(target, access, RegistryOperation::Push)?;
+        let mut missing = Vec::new();
+        for (blob, content) in blobs {
+            if !client.has(&blob.digest)? {
+                missing.push((blob, content));
             }
-            let bytes = missing.iter().map(|(blob, _)| blob.size).sum();
-            events(TransferEvent::Started { bytes });
-            for (blob, content) in missing {
-                client.upload(&blob, content, events)?;
-            }
-            client.put_manifest(&manifest)?;
-            Ok(Transfer { reference, bytes })
-        })
+        }
+        let bytes = missing.iter().map(|(blob, _)| blob.size).sum();
+        events(TransferEvent::Started { bytes });
+        for (blob, content) in missing {
+            client.upload(&blob, content, events)?;
+        }
+        client.put_manifest(&manifest)?;
+        Ok(Transfer { reference, bytes })
     }
 }
 

@@ -64,7 +64,6 @@ pub struct RestoreArgs {
 
 pub fn run(cx: &Context, args: &RestoreArgs) -> Result<ExitCode, CommandError> {
     require_root()?;
-    // The sandbox belongs to the runtime that opened it.
     let (backup, configuration, objects) = block_on(async {
         let mut backup = args.source.open(cx, !args.without_volumes).await?;
         backup.volumes.retain(|_, _| !args.without_volumes);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock, PoisonError};
+use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use http_body_util::Empty;
@@ -13,7 +13,6 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use kayak_core::base::chain::chain;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
-use tokio::runtime::Runtime;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
@@ -25,12 +24,6 @@ use crate::driver::{Cause, Unreachable};
 
 /// How long a failure to connect is the answer to all calls.
 const RETRY: Duration = Duration::from_secs(10);
-
-/// Connections outlive the runtimes of commands, and must answer pings while a command waits for its user.
-pub(super) static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    runtime.expect("the process has no threads or files left")
-});
 
 pub(super) type Stream = TokioIo<Upgraded>;
 
@@ -111,7 +104,7 @@ impl Connection {
     pub(super) async fn call(self: &Arc<Self>, request: &Request) -> Result<Stream, Cause> {
         let (connection, request) = (Arc::clone(self), serde_json::to_vec(request)?);
         // Callers with short timeouts must not cancel a login.
-        let mut sender = match RUNTIME.spawn(async move { connection.link().await }).await? {
+        let mut sender = match tokio::spawn(async move { connection.link().await }).await? {
             Link::Open(sender) => sender,
             Link::NoContainer => return Err(NoContainer.into()),
             Link::Failed(reason, _) => return Err(self.unreachable(reason)),

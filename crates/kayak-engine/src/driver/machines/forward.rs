@@ -9,10 +9,11 @@ use kayak_core::base::chain::chain;
 use kayak_core::base::ports::API_PORT;
 use kayak_core::cluster::{Node, Role};
 use kayak_core::config::Config;
+use kayak_system::runtime::RUNTIME;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::Machines;
-use super::connection::{Connection, RUNTIME, Stream};
+use super::connection::{Connection, Stream};
 use super::protocol::{self, Request};
 use crate::api;
 use crate::driver::{Cause, NodeId};

@@ -11,8 +11,9 @@ use futures::stream::FuturesUnordered;
 use kayak_core::cluster::{Placement, place, with_stale};
 use kayak_core::config::{Config, Connect, is_dns_label};
 use kayak_core::render::assets::CLUSTER_FILE;
+use kayak_system::runtime::block_on;
 
-use super::connection::{Connection, RUNTIME};
+use super::connection::Connection;
 use super::login::{AskPassword, Login};
 use super::protocol::Request;
 use super::record::{REPLICA, Record, Summary};
@@ -89,7 +90,7 @@ impl Machines {
             }
             (known, None | Some(false)) => known.unwrap_or_default(),
         };
-        let machines = wait(|| Self::connect(access, config, record, checkout))?;
+        let machines = block_on(Self::connect(access, config, record, checkout))?;
         if let Some(config) = &machines.config {
             machines.forward_api(config)?;
         }
@@ -233,12 +234,6 @@ impl Machines {
             }
         })
     }
-}
-
-/// Waits on another thread: the caller's may belong to another runtime.
-pub(super) fn wait<F: Future<Output: Send>>(work: impl FnOnce() -> F + Send) -> F::Output {
-    let done = std::thread::scope(|scope| scope.spawn(|| RUNTIME.block_on(work())).join());
-    done.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 fn connection(access: Access<'_>, machine: &Placement) -> Result<Arc<Connection>, Cause> {

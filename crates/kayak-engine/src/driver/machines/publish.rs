@@ -3,8 +3,9 @@
 use camino::Utf8Path;
 use futures::future::{join_all, try_join_all};
 use kayak_core::base::chain::chain;
+use kayak_system::runtime::block_on;
 
-use super::open::{Summaries, wait};
+use super::open::Summaries;
 use super::protocol::Request;
 use super::record::{CHECKOUT, Record, Summary};
 use super::{Machine, Machines, MachinesError, guard};
@@ -13,7 +14,7 @@ use crate::driver::Cause;
 impl Machines {
     /// Locks the cluster on all machines that can be reached, until this process ends. Blocks.
     pub fn lock(&self) -> Result<(), MachinesError> {
-        wait(|| self.take_locks())
+        block_on(self.take_locks())
     }
 
     async fn take_locks(&self) -> Result<(), MachinesError> {
@@ -50,7 +51,7 @@ impl Machines {
     /// of them and are no longer configured. Returns their nodes.
     pub fn give_up(&self, nodes: Option<&[String]>) -> Vec<String> {
         let is_lost = |machine: &&Machine| match nodes {
-            None => wait(|| machine.connection.summary()).is_err(),
+            None => block_on(machine.connection.summary()).is_err(),
             Some(nodes) => machine.is_gone && machine.placement.nodes.iter().any(|node| nodes.contains(node)),
         };
         let lost: Vec<_> =
