@@ -17,7 +17,7 @@ mod skipped;
 mod waits;
 
 pub use check::Check;
-pub use desired::{Desired, EtcdData, Misnamed, Named, Recover};
+pub use desired::{Desired, EtcdData, Misnamed, Named, Reboot, Recover};
 pub use label::{Relabelling, relabelling};
 pub use lint::{Violation, lint};
 pub use observed::{

@@ -12,6 +12,8 @@ mod fleet;
 mod joining;
 #[path = "planning/one_node.rs"]
 mod one_node;
+#[path = "planning/operations.rs"]
+mod operations;
 #[path = "planning/recovery.rs"]
 mod recovery;
 #[path = "planning/roles.rs"]

@@ -95,11 +95,6 @@ pub async fn client(kubeconfig: &str) -> Result<kube::Client, ApiError> {
     client_with_retries(kubeconfig, true).await
 }
 
-/// As [`client`], but without retries. Evictions need this: a disruption budget that blocks one is a 429, too.
-pub async fn client_without_retries(kubeconfig: &str) -> Result<kube::Client, ApiError> {
-    client_with_retries(kubeconfig, false).await
-}
-
 /// Creates a client without retries for each controller of a kubeconfig.
 pub async fn clients(kubeconfig: &str) -> Result<Vec<kube::Client>, ApiError> {
     let parsed = Kubeconfig::from_yaml(kubeconfig).map_err(ApiError::Kubeconfig)?;
@@ -117,7 +112,8 @@ pub async fn clients(kubeconfig: &str) -> Result<Vec<kube::Client>, ApiError> {
     Ok(clients)
 }
 
-async fn client_with_retries(kubeconfig: &str, retry: bool) -> Result<kube::Client, ApiError> {
+/// Evictions need a client without retries: a disruption budget that blocks one is a 429, too.
+pub(crate) async fn client_with_retries(kubeconfig: &str, retry: bool) -> Result<kube::Client, ApiError> {
     let parsed = Kubeconfig::from_yaml(kubeconfig).map_err(ApiError::Kubeconfig)?;
     let context = context::choose(&parsed).await;
     connect(parsed, context, retry).await

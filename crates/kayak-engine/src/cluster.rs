@@ -50,6 +50,8 @@ pub struct ClusterHandle {
     /// and checks treat them as such; their files stay those of workers.
     pub promoted: BTreeSet<String>,
     client: kube::Client,
+    /// Whether `client` was given, and not made from the assets.
+    has_given_client: bool,
     agents: Agents,
     objects: OnceLock<Vec<Object>>,
 }
@@ -58,7 +60,7 @@ impl ClusterHandle {
     /// Chooses a controller whose API answers; see [`api::client`].
     pub async fn new(assets: Assets, driver: Arc<dyn Driver>) -> Result<Self, ApiError> {
         let client = api::client(&assets.kubeconfig()).await?;
-        let mut handle = Self::with_client(assets, driver, client);
+        let mut handle = Self { has_given_client: false, ..Self::with_client(assets, driver, client) };
         let cluster = &mut handle.assets.cluster;
         if cluster.joined.is_none() && cluster.has_workers() {
             // The agents list a demoted node until the plan has removed it.
@@ -80,6 +82,7 @@ impl ClusterHandle {
             assets,
             driver,
             client,
+            has_given_client: true,
             promoted: BTreeSet::new(),
             agents: Agents::default(),
             objects: OnceLock::new(),
@@ -97,6 +100,14 @@ impl ClusterHandle {
 
     pub fn client(&self) -> &kube::Client {
         &self.client
+    }
+
+    /// Chooses a controller again, since the one of [`Self::client`] may have stopped. See [`api::client`] for `retries`.
+    pub(crate) async fn reconnect(&self, retries: bool) -> Result<kube::Client, ApiError> {
+        if self.has_given_client {
+            return Ok(self.client.clone());
+        }
+        api::client_with_retries(&self.assets.kubeconfig(), retries).await
     }
 
     pub fn node_id(&self, node: &str) -> NodeId {

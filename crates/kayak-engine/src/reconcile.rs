@@ -206,10 +206,6 @@ impl Decision {
         let (then, now) = (value(&recorded.observed), value(&self.observed));
         Err(ReconcileError::Changed(changes(&then, &now, false)))
     }
-
-    fn steps(&self) -> impl Iterator<Item = &Step> {
-        self.plan.phases.iter().flat_map(|phase| &phase.steps)
-    }
 }
 
 /// Reports, at every run, what stays different from the configuration until it is named.
@@ -244,13 +240,14 @@ async fn provide_images(
     report: Listener<'_>,
 ) -> Result<bool, ReconcileError> {
     let created: Vec<_> = decision
+        .plan
         .steps()
         .filter_map(|step| match step {
             Step::CreateNode(node) => decision.observed.nodes.get(node),
             _ => None,
         })
         .collect();
-    let loads = decision.steps().any(|step| matches!(step, Step::LoadImages { .. }));
+    let loads = decision.plan.steps().any(|step| matches!(step, Step::LoadImages { .. }));
     let is_new = |node: &&NodeSeen| node.container == ContainerState::Absent || !node.outdated.is_empty();
     let updates = decision.observed.nodes.values().any(|node| node.update == Some(Update::All));
     let needs_bundle = loads || updates || created.iter().any(is_new);

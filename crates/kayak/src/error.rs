@@ -2,6 +2,7 @@
 
 mod images;
 mod machines;
+mod operations;
 
 use std::error::Error;
 use std::process::ExitCode;
@@ -148,6 +149,9 @@ fn advise(error: &(dyn Error + Send + Sync + 'static)) -> (Kind, Vec<String>) {
     if let Some(error) = error.downcast_ref::<ReconcileError>() {
         return reconcile(error);
     }
+    if let Some(error) = error.downcast_ref() {
+        return operations::advice(error);
+    }
     if let Some(CatalogError::NoKubernetes { known, .. }) = error.downcast_ref() {
         let hint = format!(
             "it has {}; change `kubernetes` in the configuration, or use another version of kayak; \
@@ -204,6 +208,7 @@ fn advise(error: &(dyn Error + Send + Sync + 'static)) -> (Kind, Vec<String>) {
         let hints = [
             "the node stays cordoned, and no PodDisruptionBudget was violated; run the same command again to continue",
             "`kayak kubectl uncordon NODE` cancels the drain; if a budget can never be met, change it or delete its pods",
+            "`kayak node reboot --now` reboots a node without a drain",
         ];
         return (Kind::Failed, hints.map(str::to_owned).into());
     }
@@ -385,6 +390,7 @@ fn unsafe_plan(note: &Violation) -> &'static str {
         | Violation::RemovesDesired { .. }
         | Violation::AppliesWithoutApi
         | Violation::NodeStaysStopped { .. }
+        | Violation::NodeStaysCordoned { .. }
         | Violation::DeletesDesired { .. } => "this is a bug in kayak",
     }
 }

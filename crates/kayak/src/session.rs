@@ -88,7 +88,7 @@ impl<'a> Session<'a> {
         let start = Instant::now();
         let name = rendering.assets.cluster.name().to_owned();
         let joined = rendering.assets.cluster.joined.is_some();
-        if !self.reconcile(rendering, named, recorded)? {
+        if !block_on(self.reconcile(rendering, named, recorded))? {
             return Ok(ExitCode::SUCCESS);
         }
         if self.cx.output == Output::Text {
@@ -102,7 +102,7 @@ impl<'a> Session<'a> {
     }
 
     /// Reconciles the cluster and prints the events. Returns whether all phases were executed.
-    pub fn reconcile(
+    pub async fn reconcile(
         &self,
         Rendering { mut assets, issued }: Rendering,
         named: &Named,
@@ -131,24 +131,24 @@ impl<'a> Session<'a> {
             recorded,
             build_bundle: &|| cx.build_bundle(&progress, kubernetes.as_deref(), &add_ons).map(drop),
         };
-        let finished = block_on(async {
-            let driver = cx.driver();
-            assets.follow_nameservers(&driver.facts().await?);
-            let cluster = ClusterHandle::new(assets, driver).await?;
-            let work = Box::pin(reconcile(&cluster, &options, &report));
-            match webhooks::suspended_during(&cluster, &report, work).await {
-                Err(error @ ReconcileError::Execute(_)) => Err(with_causes(&cluster, error.into()).await),
-                done => Ok(done?),
+        let driver = cx.driver();
+        assets.follow_nameservers(&driver.facts().await?);
+        let cluster = Box::pin(ClusterHandle::new(assets, driver)).await?;
+        let work = Box::pin(reconcile(&cluster, &options, &report));
+        let finished = match Box::pin(webhooks::suspended_during(&cluster, &report, work)).await {
+            Err(error @ ReconcileError::Execute(_)) => {
+                return Err(Box::pin(with_causes(&cluster, error.into())).await);
             }
-        })?;
+            done => done?,
+        };
         progress.finish();
         Ok(finished)
     }
 
-    /// Starts what does not run of a cluster, with the assets that this machine keeps, and waits until it is healthy.
-    pub fn resume(&self, cluster: &str) -> Result<(), CommandError> {
+    /// Reconciles a cluster with the assets that this machine keeps.
+    pub async fn reconcile_kept(&self, cluster: &str, named: &Named) -> Result<bool, CommandError> {
         let assets = asset_dir::read(&self.cx.dirs.assets(cluster))?;
-        self.reconcile(Rendering::kept(assets)?, &Named::keeping_programs(), None).map(drop)
+        self.reconcile(Rendering::kept(assets)?, named, None).await
     }
 }
 

@@ -13,11 +13,29 @@ pub fn is_evicted(pod: &Value) -> bool {
     !is_mirror && !has_ended && !is_of_daemon_set
 }
 
-/// Whether another node gets the pod while its node restarts. Pods without a controller would be lost, and those that
-/// tolerate everything would come back at once: they wait.
-pub fn moves(pod: &Value) -> bool {
+/// Whether one of the `others` may get the pod while its node restarts. Pods without a controller would be lost, and those
+/// that tolerate everything would come back at once: they wait.
+pub fn moves(pod: &Value, others: &[Value]) -> bool {
+    let tolerations = || list(&pod["spec"]["tolerations"]);
     let tolerates_all = |one: &Value| one["operator"] == "Exists" && one.get("key").is_none();
-    is_evicted(pod) && controller(pod).is_some() && !list(&pod["spec"]["tolerations"]).any(tolerates_all)
+    let repels = |taint: &Value| {
+        // Kubernetes' own taints end by themselves, and a disruption budget must hold until then.
+        let lasts = !taint["key"].as_str().is_some_and(|key| key.starts_with("node.kubernetes.io/"));
+        let is_tolerated = tolerations().any(|toleration| toleration["key"] == taint["key"]);
+        lasts && taint["effect"] != "PreferNoSchedule" && !is_tolerated
+    };
+    let has_place = others.iter().any(|node| !list(&node["spec"]["taints"]).any(repels));
+    is_evicted(pod) && controller(pod).is_some() && !tolerations().any(tolerates_all) && has_place
+}
+
+/// Whether one of the PersistentVolumes is the pod's, and on the disk of its node.
+pub fn has_local_volume(pod: &Value, volumes: &[Value]) -> bool {
+    let local = volumes.iter().map(|volume| &volume["spec"]).filter(|spec| spec["local"].is_object());
+    local.map(|spec| &spec["claimRef"]).any(|claim| {
+        claim["namespace"] == pod["metadata"]["namespace"]
+            && list(&pod["spec"]["volumes"])
+                .any(|it| it["persistentVolumeClaim"]["claimName"] == claim["name"])
+    })
 }
 
 /// Describes what is lost with the pod.
@@ -54,7 +72,23 @@ mod tests {
             assert!(!is_evicted(&pod), "{pod}");
         }
         assert!(is_evicted(&owned_by("Job")) && is_evicted(&json!({})));
-        assert!(moves(&owned_by("Job")) && !moves(&json!({})), "a restart deletes no pod for good");
+        let free = [json!({})];
+        assert!(
+            moves(&owned_by("Job"), &free) && !moves(&json!({}), &free),
+            "a restart deletes no pod for good"
+        );
+    }
+
+    #[test]
+    fn pod_moves_only_if_another_node_may_take_it() {
+        let tainted =
+            |key: &str, effect: &str| [json!({ "spec": { "taints": [{ "key": key, "effect": effect }] } })];
+        let mut pod = owned_by("ReplicaSet");
+        assert!(!moves(&pod, &[]) && !moves(&pod, &tainted("quiet", "NoSchedule")));
+        assert!(moves(&pod, &tainted("quiet", "PreferNoSchedule")));
+        assert!(moves(&pod, &tainted("node.kubernetes.io/not-ready", "NoSchedule")));
+        pod["spec"] = json!({ "tolerations": [{ "key": "quiet", "operator": "Exists" }] });
+        assert!(moves(&pod, &tainted("quiet", "NoSchedule")));
     }
 
     #[test]

@@ -29,6 +29,15 @@ pub struct Named {
     /// Whether running nodes keep their programs: commands such as `resume` do not upgrade a cluster.
     #[serde(skip)]
     pub keep_programs: bool,
+    #[serde(skip)]
+    pub reboot: Option<Reboot>,
+}
+
+/// A node that restarts although its settings are the same.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reboot {
+    pub node: String,
+    pub drains: bool,
 }
 
 /// Rebuilds the control plane, always with a temporary one, even where the old one seems to run. The temporary

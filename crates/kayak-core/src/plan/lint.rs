@@ -60,6 +60,10 @@ pub enum Violation {
     NodeStaysStopped {
         node: String,
     },
+    /// A node that stays in the cluster is drained, and does not get pods again.
+    NodeStaysCordoned {
+        node: String,
+    },
     /// One member continues alone although a majority of the members lives.
     AbandonsMajority {
         node: String,
@@ -88,6 +92,7 @@ impl fmt::Display for Violation {
                 write!(f, "places a temporary control plane on `{node}` and never removes it")
             }
             Self::NodeStaysStopped { node } => write!(f, "stops `{node}` and does not start it again"),
+            Self::NodeStaysCordoned { node } => write!(f, "drains `{node}` and does not uncordon it"),
             Self::BeginsAnother { node } => write!(f, "starts a second cluster on `{node}`"),
             Self::LosesQuorum { step } => write!(f, "would {step} and leave etcd without a majority"),
             Self::ChangesMembers { node } => {
@@ -128,6 +133,7 @@ pub fn lint(plan: &Plan, seen: &Observed) -> Vec<Violation> {
     let mut quorum = Quorum::of(seen);
     found.extend(rollout::images(plan, seen));
     found.extend(check_orders(plan, seen));
+    found.extend(rollout::drains(plan));
     found.extend(rollout::members(plan, seen));
     found.extend(rollout::versions(plan, seen));
     if orders(plan).next().is_some() {
@@ -221,7 +227,7 @@ pub fn lint(plan: &Plan, seen: &Observed) -> Vec<Violation> {
 
 /// All [`Step::Order`]s, each with its position among the plan's steps.
 fn orders(plan: &Plan) -> impl Iterator<Item = (usize, &str, Order)> {
-    let steps = plan.phases.iter().flat_map(|phase| &phase.steps).enumerate();
+    let steps = plan.steps().enumerate();
     steps.filter_map(|(at, step)| match step {
         Step::Order { node, order } => Some((at, node.as_str(), *order)),
         _ => None,
@@ -231,7 +237,7 @@ fn orders(plan: &Plan) -> impl Iterator<Item = (usize, &str, Order)> {
 /// Only one member may continue alone, after all others have discarded their data, and only without a majority.
 fn check_orders(plan: &Plan, seen: &Observed) -> Vec<Violation> {
     let mut found = Vec::new();
-    let steps: Vec<_> = plan.phases.iter().flat_map(|phase| &phase.steps).collect();
+    let steps: Vec<_> = plan.steps().collect();
     let has_majority =
         matches!(seen.api, Fact::Known(_)) || seen.holding.iter().any(|c| matches!(c, Check::Member(_)));
     for (at, node, order) in orders(plan) {

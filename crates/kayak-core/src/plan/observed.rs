@@ -17,6 +17,12 @@ pub enum Fact<T> {
     Unknown(String),
 }
 
+impl<T> Default for Fact<T> {
+    fn default() -> Self {
+        Self::Unknown("it was not observed".into())
+    }
+}
+
 impl<T> Fact<T> {
     pub fn known(&self) -> Result<&T, String> {
         match self {
@@ -26,8 +32,9 @@ impl<T> Fact<T> {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ContainerState {
+    #[default]
     Absent,
     /// The container exists, but no process runs in it.
     Stopped,
@@ -54,7 +61,7 @@ pub enum Update {
     All,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeSeen {
     pub container: ContainerState,
     /// Settings of the container that differ from the desired ones. Changing them takes a restart of the node.
@@ -165,7 +172,7 @@ mod by_name {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Observed {
     pub assets: AssetsSeen,
     /// Whether the firewall rules that isolate the cluster's network exist.

@@ -275,6 +275,10 @@ impl Plan {
         Self { phases: vec![Phase { id: PhaseId::Restart, steps, gate }], ..Self::default() }
     }
 
+    pub fn steps(&self) -> impl Iterator<Item = &Step> {
+        self.phases.iter().flat_map(|phase| &phase.steps)
+    }
+
     pub fn is_empty(&self) -> bool {
         self.phases.is_empty()
     }

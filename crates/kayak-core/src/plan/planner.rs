@@ -20,7 +20,7 @@ const CONTROL_PLANE: [&str; 3] = [KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_
 
 /// Returns the plan from the observed to the desired state.
 pub fn plan(desired: &Desired<'_>, seen: &Observed) -> Plan {
-    let seen = &*recover::lasting(desired, seen);
+    let seen = &*restart::with_reboot(desired, recover::lasting(desired, seen));
     let core = core(desired, seen);
     let temporary = needs_temporary(desired, seen, &core);
     let new_nodes = new_nodes(desired, seen, &core);

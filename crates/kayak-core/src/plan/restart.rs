@@ -1,13 +1,25 @@
-//! Nodes that restart, or whose containerd or kubelet restarts, for new settings or programs.
+//! Nodes that restart, or whose containerd or kubelet restarts, for new settings or programs, or on request.
+
+use std::borrow::Cow;
 
 use super::check::Check;
+use super::desired::Desired;
 use super::observed::{ContainerState, Fact, Observed, Update};
 use super::phase::{Phase, PhaseId, Step};
 use super::planner::{api_server_on, is_control_plane};
 use super::rollout::{Rollout, Turn};
 use super::skipped::can_hold;
 use super::{recover, role};
+use crate::base::names::LEADER_ELECTED;
 use crate::cluster::{Cluster, Node, Role};
+
+/// Counts the node that the user reboots as outdated, so that it restarts as for a new setting.
+pub(super) fn with_reboot<'a>(desired: &Desired<'_>, mut seen: Cow<'a, Observed>) -> Cow<'a, Observed> {
+    if let Some(node) = desired.named.reboot.as_ref().and_then(|it| seen.to_mut().nodes.get_mut(&it.node)) {
+        node.outdated.push("you reboot it".into());
+    }
+    seen
+}
 
 /// Whether a running node has to restart for new settings.
 pub(super) fn restarts(node: &Node, seen: &Observed) -> bool {
@@ -77,7 +89,10 @@ fn steps(rollout: Rollout<'_>, node: &Node) -> Vec<Step> {
     let can_drain = cluster.nodes.iter().any(|other| other.role == node.role && other.name != node.name);
     if restarts(node, seen) && !restarts_first(cluster, node, seen) {
         let steps = [Step::StopNode(name()), Step::CreateNode(name())].into_iter().chain(files);
-        let drains = can_drain && !has_broken_programs(node, seen);
+        let reboot = rollout.desired.named.reboot.as_ref().filter(|reboot| reboot.node == node.name);
+        // A machine that joined may neither list nodes nor evict pods.
+        let drains = reboot.map_or(can_drain, |reboot| reboot.drains && cluster.joined.is_none());
+        let drains = drains && !has_broken_programs(node, seen);
         return drained(&node.name, drains, steps.chain([Step::StartNode(name())]), seen);
     }
     // The programs first: the old ones may not understand the new files.
@@ -112,6 +127,10 @@ fn gate(cluster: &Cluster, node: &Node, seen: &Observed) -> Vec<Check> {
     gate.extend((update(node, seen) == Some(Update::All)).then(|| Check::NodeUpdated(name())));
     if restarts && node.role == Role::Controller {
         gate.extend([Check::Member(name()), api_server_on(node)]);
+    }
+    if self::restarts(node, seen) && is_only_controller(cluster, &node.name) {
+        // Until they run again, the API shows their workloads as they were.
+        gate.extend(LEADER_ELECTED.map(|component| Check::Answers(component.into())));
     }
     gate.extend(restarts.then_some(Check::ApiServes));
     gate.retain(|check| can_hold(cluster, check));

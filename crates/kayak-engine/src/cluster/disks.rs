@@ -64,7 +64,7 @@ pub(crate) async fn needs(cluster: &ClusterHandle, plan: &Plan) -> Result<Vec<(D
     // Other machines receive a file before they copy it into the node.
     let copies = if desired.machines.is_empty() { 1 } else { 2 };
     let mut writes = Vec::new();
-    for step in plan.phases.iter().flat_map(|phase| &phase.steps) {
+    for step in plan.steps() {
         if let Step::GiveEtcdData { node, file } = step {
             writes.push((node, None, copies * size(file)));
             writes.extend(desired.controllers().map(|member| (&member.name, None, size(file) + ETCD_LOGS)));

@@ -67,12 +67,15 @@ impl Claimed {
     }
 }
 
-pub async fn claimed(client: &kube::Client) -> Result<Vec<Claimed>, ApiError> {
+pub(crate) async fn list(client: &kube::Client) -> Result<Vec<Value>, ApiError> {
     let volumes = api::handle(client, &ObjectId::new("v1", "PersistentVolume", None, ""));
-    let listed = volumes.list(&ListParams::default()).await;
-    let listed =
-        listed.map_err(|source| ApiError::List { kind: "PersistentVolume".into(), source: source.into() })?;
-    Ok(listed.iter().filter_map(|volume| Claimed::of(&json!(volume))).collect())
+    let failed =
+        |source: kube::Error| ApiError::List { kind: "PersistentVolume".into(), source: source.into() };
+    Ok(volumes.list(&ListParams::default()).await.map_err(failed)?.iter().map(|it| json!(it)).collect())
+}
+
+pub async fn claimed(client: &kube::Client) -> Result<Vec<Claimed>, ApiError> {
+    Ok(list(client).await?.iter().filter_map(Claimed::of).collect())
 }
 
 /// Binds the StorageClass's volumes of one node to another, which has got their data. Their claims stay.

@@ -1,20 +1,21 @@
 //! Drains nodes. Disruption budgets may delay evictions.
 
-use std::collections::BTreeMap;
+use std::fmt;
 use std::time::Duration;
 
 use kayak_core::base::chain::chain;
 use kayak_core::base::names::CORDONED;
+use kayak_core::node::shutdown::Progress;
 use kayak_core::object::ObjectId;
-use kayak_core::operations::drain::{is_evicted, loss, moves};
+use kayak_core::operations::drain::{has_local_volume, is_evicted, loss, moves};
 use kayak_core::plan::node_id;
 use kube::ResourceExt as _;
-use kube::api::{Api, DynamicObject, Patch, PatchParams};
+use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::api::{self, ApiError, FIELD_MANAGER, handle};
-use crate::cluster::ClusterHandle;
+use crate::cluster::{ClusterHandle, volumes};
 use crate::event::{Event, Listener};
 
 /// The interval of eviction attempts. There is no event when a disruption budget allows another one.
@@ -25,7 +26,7 @@ const LISTED: usize = 5;
 #[derive(Debug, thiserror::Error)]
 pub enum DrainError {
     #[error(transparent)]
-    Client(ApiError),
+    Api(#[from] ApiError),
     #[error("failed to cordon node `{node}`")]
     Cordon { node: String, source: Box<kube::Error> },
     #[error("failed to list the pods of node `{node}`")]
@@ -41,64 +42,84 @@ pub async fn drain(
     timeout: Duration,
     report: Listener<'_>,
 ) -> Result<(), DrainError> {
-    evict_pods(cluster, node, is_evicted, timeout, report).await
+    require_gone(node, &evict_pods(cluster, node, is_evicted, timeout, report).await?, timeout)
 }
 
-/// Drains a node that is about to restart. [`uncordon`] reverts it.
+/// Drains a node that is about to restart, if there are other nodes. [`uncordon`] reverts it.
+///
+/// After the timeout, pods stay that are still ending, and pods with a volume on the node: such a pod cannot become ready on
+/// another node, so its disruption budget may never allow the eviction.
 pub(crate) async fn drain_for_restart(
     cluster: &ClusterHandle,
     node: &str,
     timeout: Duration,
     report: Listener<'_>,
 ) -> Result<(), DrainError> {
-    let (nodes, live) = read(cluster, node).await?;
-    // A cordon of the user stays.
-    if live.is_some_and(|live| live.data["spec"]["unschedulable"] != true) {
-        patch(&nodes, node, &json!({ "metadata": { "annotations": { CORDONED: "true" } } })).await?;
+    let client = &cluster.reconnect(true).await?;
+    let (own, others): (Vec<_>, Vec<_>) =
+        api::nodes(client).await?.into_iter().partition(|it| it["metadata"]["name"] == node);
+    if others.is_empty() {
+        return Ok(());
     }
-    evict_pods(cluster, node, moves, timeout, report).await
+    // A cordon of the user stays.
+    if own.iter().any(|own| own["spec"]["unschedulable"] != true) {
+        patch(client, node, &json!({ "metadata": { "annotations": { CORDONED: "true" } } })).await?;
+    }
+    let mut left = evict_pods(cluster, node, |pod| moves(pod, &others), timeout, report).await?;
+    let volumes = if left.is_empty() { Vec::new() } else { volumes::list(client).await? };
+    for pod in left.extract_if(.., |pod| pod.refusal.is_none() || has_local_volume(&pod.object, &volumes)) {
+        let progress = Progress::Warning { message: format!("the drain does not wait any longer for {pod}") };
+        report(Event::StoppingPods { node: node.into(), progress });
+    }
+    require_gone(node, &left, timeout)
 }
 
+fn require_gone(node: &str, left: &[Pod], timeout: Duration) -> Result<(), DrainError> {
+    if left.is_empty() {
+        return Ok(());
+    }
+    Err(DrainError::NotEmpty { node: node.into(), seconds: timeout.as_secs(), reason: listed(left) })
+}
+
+/// Lists the pods whose eviction is refused, or else those that are ending.
+fn listed(pods: &[Pod]) -> String {
+    let is_refused = pods.iter().any(|pod| pod.refusal.is_some());
+    let pods = pods.iter().filter(|pod| pod.refusal.is_some() == is_refused).take(LISTED);
+    pods.map(Pod::to_string).collect::<Vec<_>>().join("; ")
+}
+
+/// Returns the pods that are left after the timeout.
 async fn evict_pods(
     cluster: &ClusterHandle,
     node: &str,
-    which: fn(&Value) -> bool,
+    which: impl Fn(&Value) -> bool,
     timeout: Duration,
     report: Listener<'_>,
-) -> Result<(), DrainError> {
-    let client = api::client_without_retries(&cluster.assets.kubeconfig()).await;
-    let client = &client.map_err(DrainError::Client)?;
+) -> Result<Vec<Pod>, DrainError> {
+    let client = &cluster.reconnect(false).await?;
     if !cordon(client, node).await? {
-        return Ok(());
+        return Ok(Vec::new());
     }
-    let start = Instant::now();
-    let mut going = BTreeMap::new();
-    for pod in pods(client, node).await? {
-        if which(&pod.object) {
-            report(Event::Evicts { node: node.into(), pod: pod.name(), loses: loss(&pod.object) });
-            going.insert(pod.uid(), pod);
-        }
+    let (start, mut going) = (Instant::now(), pods(client, node).await?);
+    going.retain(|pod| which(&pod.object));
+    for pod in &going {
+        report(Event::Evicts { node: node.into(), pod: pod.name(), loses: loss(&pod.object) });
     }
     while !going.is_empty() {
-        let mut reason = Vec::new();
-        for pod in going.values() {
-            reason.extend(evict(client, pod).await.map(|why| format!("{}: {why}", pod.name())));
+        for pod in &mut going {
+            pod.refusal = evict(client, pod).await;
         }
-        reason.truncate(LISTED);
-        let reason = reason.join("; ");
         if start.elapsed() >= timeout {
-            let names: Vec<_> = going.values().map(Pod::name).take(LISTED).collect();
-            let reason = if reason.is_empty() { format!("{} still ends", names.join(", ")) } else { reason };
-            return Err(DrainError::NotEmpty { node: node.into(), seconds: timeout.as_secs(), reason });
+            break;
         }
-        if !reason.is_empty() {
-            report(Event::Draining { node: node.into(), reason });
+        if going.iter().any(|pod| pod.refusal.is_some()) {
+            report(Event::Draining { node: node.into(), reason: listed(&going) });
         }
         sleep(RETRY).await;
-        let there: Vec<_> = pods(client, node).await?.iter().map(Pod::uid).collect();
-        going.retain(|uid, _| there.contains(uid));
+        let present = pods(client, node).await?;
+        going.retain(|pod| present.iter().any(|it| it.field("uid") == pod.field("uid")));
     }
-    Ok(())
+    Ok(going)
 }
 
 /// Lists all pods of a node, also those that stay when it is drained.
@@ -110,8 +131,7 @@ pub(crate) async fn pods_of(client: &kube::Client, node: &str) -> Result<Vec<Obj
 
 /// Returns whether the node exists.
 async fn cordon(client: &kube::Client, node: &str) -> Result<bool, DrainError> {
-    let nodes = handle(client, &node_id(node));
-    match patch(&nodes, node, &json!({ "spec": { "unschedulable": true } })).await {
+    match patch(client, node, &json!({ "spec": { "unschedulable": true } })).await {
         Ok(()) => Ok(true),
         Err(DrainError::Cordon { source, .. }) if is_missing(&source) => Ok(false),
         Err(error) => Err(error),
@@ -124,37 +144,27 @@ fn is_missing(error: &kube::Error) -> bool {
 
 /// Lets a node run pods again if kayak had cordoned it.
 pub(crate) async fn uncordon(cluster: &ClusterHandle, node: &str) -> Result<(), DrainError> {
-    let (nodes, live) = read(cluster, node).await?;
+    // The controller that was asked so far may be the one that restarted.
+    let client = &cluster.reconnect(true).await?;
+    let live = api::get(client, &node_id(node)).await?;
     if live.is_some_and(|live| live.annotations().contains_key(CORDONED)) {
         let normal =
             json!({ "metadata": { "annotations": { CORDONED: null } }, "spec": { "unschedulable": null } });
-        patch(&nodes, node, &normal).await?;
+        patch(client, node, &normal).await?;
     }
     Ok(())
 }
 
-async fn read(
-    cluster: &ClusterHandle,
-    node: &str,
-) -> Result<(Api<DynamicObject>, Option<DynamicObject>), DrainError> {
-    // The controller that was asked so far may be the one that restarted.
-    let client = api::client(&cluster.assets.kubeconfig()).await.map_err(DrainError::Client)?;
-    let nodes = handle(&client, &node_id(node));
-    let live = nodes.get_opt(node).await.map_err(failed_to_cordon(node))?;
-    Ok((nodes, live))
-}
-
-async fn patch(nodes: &Api<DynamicObject>, node: &str, patch: &Value) -> Result<(), DrainError> {
+async fn patch(client: &kube::Client, node: &str, patch: &Value) -> Result<(), DrainError> {
     let params = PatchParams { field_manager: Some(FIELD_MANAGER.into()), ..PatchParams::default() };
-    nodes.patch(node, &params, &Patch::Merge(patch)).await.map(drop).map_err(failed_to_cordon(node))
-}
-
-fn failed_to_cordon(node: &str) -> impl Fn(kube::Error) -> DrainError {
-    move |source| DrainError::Cordon { node: node.into(), source: Box::new(source) }
+    let patched = handle(client, &node_id(node)).patch(node, &params, &Patch::Merge(patch)).await;
+    patched.map(drop).map_err(|source| DrainError::Cordon { node: node.into(), source: Box::new(source) })
 }
 
 struct Pod {
     object: Value,
+    /// Why the last eviction was refused.
+    refusal: Option<String>,
 }
 
 impl Pod {
@@ -162,12 +172,14 @@ impl Pod {
         self.object["metadata"][name].as_str().unwrap_or_default()
     }
 
-    fn uid(&self) -> String {
-        self.field("uid").to_owned()
-    }
-
     fn name(&self) -> String {
         format!("{}/{}", self.field("namespace"), self.field("name"))
+    }
+}
+
+impl fmt::Display for Pod {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.name(), self.refusal.as_deref().unwrap_or("it is still ending"))
     }
 }
 
@@ -178,7 +190,7 @@ async fn pods(client: &kube::Client, node: &str) -> Result<Vec<Pod>, DrainError>
     let mut list: Value = client.request(request).await.map_err(fail)?;
     let items = list["items"].take();
     let items = if let Value::Array(items) = items { items } else { Vec::new() };
-    Ok(items.into_iter().map(|object| Pod { object }).collect())
+    Ok(items.into_iter().map(|object| Pod { object, refusal: None }).collect())
 }
 
 /// Requests a pod's eviction. Returns the reason if it is refused.
@@ -191,7 +203,7 @@ async fn evict(client: &kube::Client, pod: &Pod) -> Option<String> {
     let eviction = json!({
         "apiVersion": "policy/v1", "kind": "Eviction",
         "metadata": { "name": name, "namespace": namespace },
-        "deleteOptions": { "preconditions": { "uid": pod.uid() } },
+        "deleteOptions": { "preconditions": { "uid": pod.field("uid") } },
     });
     let path = format!("/api/v1/namespaces/{namespace}/pods/{name}/eviction");
     let request = http::Request::post(path).header(http::header::CONTENT_TYPE, "application/json");

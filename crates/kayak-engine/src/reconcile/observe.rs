@@ -20,7 +20,7 @@ use time::OffsetDateTime;
 use crate::api::rollout::Verdict;
 use crate::api::{self, ApiError};
 use crate::cluster::{ClusterHandle, members};
-use crate::driver::DriverError;
+use crate::driver::{DriverError, reachable_nodes};
 use crate::reconcile::check;
 use crate::store::asset_dir::{self, AssetDirError};
 use crate::store::keystore::{is_expired, is_signed_by};
@@ -68,6 +68,17 @@ pub async fn observe(
         if running { observe_api(cluster, objects).await? } else { Fact::Unknown("no node runs".into()) };
     let holding = if running { observe_checks(cluster, objects, &api).await } else { BTreeSet::new() };
     Ok(Observed { assets, guarded, nodes, stale_nodes, stale_nodes_down, api, holding })
+}
+
+/// Observes only which nodes run, and which have etcd's data. Skips machines that cannot be reached.
+pub(crate) async fn containers(cluster: &ClusterHandle) -> Result<Observed, DriverError> {
+    let mut nodes = BTreeMap::new();
+    for (id, container) in reachable_nodes(cluster.driver.as_ref(), cluster.assets.cluster.name()).await? {
+        let exists = container != ContainerState::Absent;
+        let member = exists && cluster.driver.get(&id, ETCD_JOINED_FILE.into()).await?.is_some();
+        nodes.insert(id.name, NodeSeen { container, member, ..NodeSeen::default() });
+    }
+    Ok(Observed { nodes, ..Observed::default() })
 }
 
 /// If the configured controllers have lost etcd's data, and promoted ones have them, the former still count as members: they

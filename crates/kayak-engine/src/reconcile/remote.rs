@@ -179,7 +179,7 @@ pub(crate) async fn forget_controller(client: &kube::Client, node: &str) -> Resu
 /// Deletes what the API has of a node. Returns the token with which it had joined, if that was still valid.
 async fn delete(cluster: &ClusterHandle, node: &str) -> Result<Option<String>, RemoteError> {
     // The client may have used the API server of the removed node.
-    let client = &api::client(&cluster.assets.kubeconfig()).await?;
+    let client = &cluster.reconnect(true).await?;
     let record = records(&data(client, JOINED_CONFIG_MAP).await?).remove(node);
     // From here on the API rejects the node.
     forget(client, JOINED_CONFIG_MAP, node).await?;

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use http::header::CONTENT_TYPE;
 use http::{Method, Request, Response, StatusCode};
 use kayak_core::object::{Object, ObjectId};
 use kube::client::Body;
 use serde_json::{Value, json};
 
-use crate::objects::{Conflict, Key, Path, Stored};
+use crate::objects::{Conflict, Key, Path, Stored, fields_of};
 use crate::sim::Sim;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
@@ -69,6 +70,9 @@ async fn serve(sim: Arc<Sim>, request: Request<Body>) -> Result<Response<Body>, 
     if request.uri().path() == "/readyz" {
         return Ok(Response::new(Body::from(b"ok".to_vec())));
     }
+    if let Some(Place::Object(pod)) = request.uri().path().strip_suffix("/eviction").map(place) {
+        return evict(&sim, &pod).await;
+    }
     let (query, place) = (Query::of(&request), place(request.uri().path()));
     match (request.method().clone(), place) {
         (Method::GET, Place::Object(key)) => {
@@ -80,8 +84,13 @@ async fn serve(sim: Arc<Sim>, request: Request<Body>) -> Result<Response<Body>, 
         }
         (Method::GET, Place::Collection(key)) => Ok(list(&sim, &key, &query)),
         (Method::PATCH, Place::Object(key)) => {
+            let is_merge = request.headers()[CONTENT_TYPE] == "application/merge-patch+json";
             let desired: Value = serde_json::from_slice(&request.into_body().collect_bytes().await?)?;
-            apply(&sim, &key, desired, &query).await
+            if is_merge {
+                merge(&sim, &key, &desired).await
+            } else {
+                apply(&sim, &key, desired, &query).await
+            }
         }
         (Method::DELETE, Place::Object(key)) => {
             sim.effect(&format!("delete {key:?}")).await;
@@ -97,6 +106,36 @@ async fn serve(sim: Arc<Sim>, request: Request<Body>) -> Result<Response<Body>, 
 /// Fails unless an API server answers.
 fn connect(sim: &Sim) -> Result<(), Failure> {
     if sim.world().api_answers() { Ok(()) } else { Err("connection refused".into()) }
+}
+
+async fn evict(sim: &Sim, pod: &Key) -> Result<Response<Body>, Failure> {
+    sim.effect(&format!("evict {pod:?}")).await;
+    connect(sim)?;
+    if sim.world().refuses_evictions {
+        let status =
+            json!({ "kind": "Status", "status": "Failure", "code": 429, "message": "the budget forbids it" });
+        return Ok(answer(StatusCode::TOO_MANY_REQUESTS, &status));
+    }
+    Ok(if sim.change_etcd(|etcd| etcd.delete(pod)) {
+        answer(StatusCode::CREATED, &json!({}))
+    } else {
+        not_found()
+    })
+}
+
+async fn merge(sim: &Sim, key: &Key, patch: &Value) -> Result<Response<Body>, Failure> {
+    sim.effect(&format!("patch {key:?} with {patch}")).await;
+    connect(sim)?;
+    let Some(present) = sim.etcd(|etcd| etcd.objects.get(key).map(Stored::value)) else {
+        return Ok(not_found());
+    };
+    let id = Object::new(present)?.id();
+    Ok(sim.change_etcd(|etcd| {
+        for (path, value) in fields_of(patch) {
+            etcd.change(&id, |stored| stored.update("patch", path, Some(value).filter(|it| !it.is_null())));
+        }
+        answer(StatusCode::OK, &etcd.objects[key].value())
+    }))
 }
 
 async fn apply(sim: &Sim, key: &Key, desired: Value, query: &Query) -> Result<Response<Body>, Failure> {
@@ -174,6 +213,7 @@ fn refusal(conflicts: &[Conflict], api_version: &str) -> Value {
 fn list(sim: &Sim, key: &Key, query: &Query) -> Response<Body> {
     let label = query.get("labelSelector").and_then(|selector| selector.split_once('='));
     let field = query.get("fieldSelector").and_then(|selector| selector.strip_prefix("metadata.name="));
+    let node = query.get("fieldSelector").and_then(|selector| selector.strip_prefix("spec.nodeName="));
     sim.etcd(|etcd| {
         let of_kind = etcd.objects.iter().filter(|(k, _)| {
             k.api_version == key.api_version
@@ -184,6 +224,7 @@ fn list(sim: &Sim, key: &Key, query: &Query) -> Response<Body> {
         let items: Vec<_> = of_kind
             .map(|(_, stored)| stored.value())
             .filter(|item| label.is_none_or(|(name, value)| item["metadata"]["labels"][name] == value))
+            .filter(|item| node.is_none_or(|node| item["spec"]["nodeName"] == node))
             .collect();
         let version = json!({ "resourceVersion": etcd.version.to_string() });
         answer(

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use async_trait::async_trait;
 use camino::{Utf8Path, Utf8PathBuf};
-use kayak_core::base::paths::{BINARY, BINARY_DIR};
+use kayak_core::base::paths::{BINARY, BINARY_DIR, CHECKPOINTS_DIR};
 use kayak_core::cluster::{Cluster, MachineFacts};
 use kayak_core::health::preflight::Finding;
 use kayak_core::node::disk::{Disk, GIB};
@@ -138,6 +138,7 @@ impl Driver for SimDriver {
             }
             let running =
                 Running { spec: node.spec.clone(), age: 0, units_ready: false, processes: [].into() };
+            world.starts += usize::from(node.running.is_none());
             node.running.get_or_insert(running);
             Ok(())
         })
@@ -215,6 +216,9 @@ impl Driver for SimDriver {
     }
 
     async fn get(&self, _: &NodeId, path: &Utf8Path) -> Result<Option<Vec<u8>>, DriverError> {
+        if path.starts_with(CHECKPOINTS_DIR) {
+            return Ok(self.sim.world().has_checkpoints.then(Vec::new));
+        }
         Ok(self.sim.world().node.as_ref().and_then(|node| node.read(path).map(<[u8]>::to_vec)))
     }
 

@@ -37,6 +37,9 @@ pub(crate) fn tick(world: &mut World) {
         if node.running.as_ref().unwrap().units_ready {
             node.begin_etcd();
             node.run_static_pods();
+            if world.has_checkpoints && !node.api_answers() {
+                node.run_bound_pods();
+            }
             if node.api_answers() {
                 node.make_namespaces();
                 node.report();
@@ -174,7 +177,9 @@ stored.set_status(json!({ "conditions": [ready], "allocatable": { "pods": "110" 
         for name in &mirrors {
             self.etcd.change(&ObjectId::new("v1", "Pod", Some("kube-system"), name), |_| {});
         }
-        let shown: Vec<_> = self.etcd.objects.keys().filter(|key| key.plural == "pods").cloned().collect();
+        let is_system_pod =
+            |key: &&Key| key.plural == "pods" && key.namespace.as_deref() == Some("kube-system");
+        let shown: Vec<_> = self.etcd.objects.keys().filter(is_system_pod).cloned().collect();
         for key in shown.iter().filter(|key| !mirrors.contains(&key.name)) {
             self.etcd.delete(key);
         }

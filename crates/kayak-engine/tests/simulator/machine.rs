@@ -8,19 +8,23 @@ use camino::{Utf8Path, Utf8PathBuf};
 use kayak_core::base::chain::chain;
 use kayak_core::cluster::{Cluster, Images};
 use kayak_core::config::Config;
+use kayak_core::object::Object;
 use kayak_core::pki::{Authority, KeyStore};
 use kayak_core::plan::{Named, Plan};
 use kayak_core::render::assets::{Assets, Content};
 use kayak_engine::cluster::ClusterHandle;
+use kayak_engine::driver::Cause;
 use kayak_engine::event::Event;
 use kayak_engine::reconcile::{Options, ReconcileError, decide, reconcile};
 use kayak_engine::store::asset_dir::{self, Write};
 use kayak_engine::store::keystore;
+use serde_json::Value;
 use tempfile::TempDir;
 use time::OffsetDateTime;
 use tokio::task::JoinSet;
 
 use crate::driver::{SimDriver, facts};
+use crate::objects::{Key, Stored};
 use crate::sim::{Fault, Sim};
 use crate::world::World;
 use crate::{api, life};
@@ -79,6 +83,13 @@ impl Machine {
         let directory = if memory.is_dir() { TempDir::new_in(memory) } else { TempDir::new() };
         let (directory, renderings) = (directory.unwrap(), Arc::default());
         Self { sim, directory, cuts: Vec::new(), renderings, _life: life }
+    }
+
+    /// A machine with a cluster that is up.
+    pub(crate) async fn running(desired: &UpRequest) -> Self {
+        let mut machine = Self::new(World::default());
+        assert_eq!(machine.run(desired, None).await, Ending::Done);
+        machine
     }
 
     pub(crate) fn copy(&self) -> Self {
@@ -143,7 +154,7 @@ impl Machine {
         (assets, issued)
     }
 
-    fn handle(&self, assets: Assets) -> ClusterHandle {
+    pub(crate) fn handle(&self, assets: Assets) -> ClusterHandle {
         let Images { node, kubernetes, etcd, coredns, flannel, pause, add_ons, .. } =
             assets.cluster.images.clone();
         let bundle = [node, kubernetes, etcd, coredns, flannel, pause]
@@ -176,14 +187,26 @@ impl Machine {
 
     /// Runs `kayak up`, to its end unless a fault is injected.
     pub(crate) async fn run(&mut self, desired: &UpRequest, fault: Option<(usize, Fault)>) -> Ending {
+        self.operate(fault, async |machine| machine.up(desired).await).await
+    }
+
+    /// Runs an operation, to its end unless a fault is injected.
+    pub(crate) async fn operate<T>(
+        &mut self,
+        fault: Option<(usize, Fault)>,
+        operation: impl AsyncFnOnce(&Self) -> Result<T, Cause>,
+    ) -> Ending {
         self.sim.begin(fault);
         let ending = tokio::select! {
             biased;
             () = self.sim.killed() => Ending::Killed,
-            done = self.up(desired) => match done {
+            done = Box::pin(operation(self)) => match done {
                 Ok(_) => Ending::Done,
-                Err(ReconcileError::Unsafe(note)) => panic!("interrupted {:?}; a plan that {note}", self.cuts),
-                Err(error) => Ending::Failed(chain(&error)),
+                Err(error) => {
+                    let is_unsafe = matches!(error.downcast_ref(), Some(ReconcileError::Unsafe(_)));
+                    assert!(!is_unsafe, "interrupted {:?}; {error}", self.cuts);
+                    Ending::Failed(chain(&*error))
+                }
             },
         };
         if fault.is_some() {
@@ -192,7 +215,7 @@ impl Machine {
         ending
     }
 
-    async fn up(&self, desired: &UpRequest) -> Result<bool, ReconcileError> {
+    pub(crate) async fn up(&self, desired: &UpRequest) -> Result<bool, Cause> {
         let (assets, issued) = self.render(desired);
         let options = Options {
             stop_mode: kayak_core::node::shutdown::StopMode::Graceful,
@@ -205,7 +228,19 @@ impl Machine {
             build_bundle: &|| Ok(()),
         };
         let report = |event: Event| self.sim.pass(&format!("{event:?}"));
-        reconcile(&self.handle(assets), &options, &report).await
+        Ok(reconcile(&self.handle(assets), &options, &report).await?)
+    }
+
+    /// Creates an object as a user does.
+    pub(crate) fn create(&self, object: &Value) -> Key {
+        let id = Object::new(object.clone()).unwrap().id();
+        let apply = |stored: &mut Stored| assert!(stored.apply("kubectl", object, false).is_ok());
+        self.sim.change_etcd(|etcd| etcd.change(&id, apply));
+        Key::of(&id)
+    }
+
+    pub(crate) fn get(&self, key: &Key) -> Option<Value> {
+        self.sim.etcd(|etcd| etcd.objects.get(key).map(Stored::value))
     }
 
     /// Lists everything that two clusters of one configuration have in common.

@@ -13,6 +13,7 @@ mod driver;
 mod life;
 mod machine;
 mod objects;
+mod reboot;
 mod recovery;
 mod seeds;
 mod settings;

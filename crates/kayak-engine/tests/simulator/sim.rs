@@ -24,6 +24,11 @@ pub(crate) fn points() -> impl Iterator<Item = usize> {
     (first..).step_by(step)
 }
 
+/// As [`points`], after all of the `first` points: an operation's own steps are few, and come early.
+pub(crate) fn every_point(first: usize) -> impl Iterator<Item = usize> {
+    (0..first).chain(points().map(move |point| first + point))
+}
+
 /// The points of a run: before each effect, and at each event.
 #[derive(Default)]
 struct Points {

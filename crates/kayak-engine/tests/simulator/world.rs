@@ -25,6 +25,12 @@ pub(crate) struct World {
     pub(crate) snapshot: Etcd,
     /// Whether most of etcd's members were on machines that are lost.
     pub(crate) lost_majority: bool,
+    /// Whether the agent has checkpoints: then the control plane starts without an API.
+    pub(crate) has_checkpoints: bool,
+    /// Whether a disruption budget refuses all evictions.
+    pub(crate) refuses_evictions: bool,
+    /// How often the node was started.
+    pub(crate) starts: usize,
     /// Whether the API has answered since the node was started: then it must not stop answering.
     api_answered: bool,
     /// Events that must never happen.

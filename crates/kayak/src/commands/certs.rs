@@ -101,7 +101,7 @@ fn renew(cx: &Context, name: &str, args: &RenewArgs) -> Result<ExitCode, Command
             .hint(format!("nothing was changed; use {}", Vec::from_iter(renewable).join(", "))));
     }
     let named = if args.names.is_empty() { renewable } else { BTreeSet::from_iter(args.names.clone()) };
-    session.reconcile(Rendering::renewed(assets, &named)?, &Named::keeping_programs(), None)?;
+    block_on(session.reconcile(Rendering::renewed(assets, &named)?, &Named::keeping_programs(), None))?;
     let message = format!("renewed {}", Vec::from_iter(named.clone()).join(", "));
     output::result(cx.output, &json!({ "renewed": named }), &message)?;
     Ok(ExitCode::SUCCESS)
@@ -116,7 +116,7 @@ fn rotate(cx: &Context, name: &str, args: &RotateArgs) -> Result<ExitCode, Comma
     let session = Session::begin(cx, &asset_dir::read(&directory)?.cluster, &args.run)?;
     let converge = || {
         let mut named = Named::default();
-        session.reconcile(block_on(configuration.render_kept(cx, &mut named))?, &named, None)
+        block_on(session.reconcile(block_on(configuration.render_kept(cx, &mut named))?, &named, None))
     };
     let (recorded, now) = (keystore::recorded_rotation(&directory)?, OffsetDateTime::now_utc());
     let (step, pause) = Rotation::next(recorded, now.unix_timestamp());

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use kayak_core::cluster::Cluster;
 use kayak_core::operations::drill::{FAULTS, Fault, Places, Refusal, Repair};
+use kayak_core::plan::Named;
 use kayak_core::plan::Observed;
 use kayak_engine::cluster::ClusterHandle;
 use kayak_engine::operations::drill::{self, Injected, Load, Target, TerminatedPods};
@@ -331,7 +332,9 @@ impl Drills<'_> {
     fn repair(&self, fault: &Fault, command: Option<&str>) -> Result<(), CommandError> {
         match fault.repair() {
             Repair::ByItself => Ok(()),
-            Repair::Resume => self.session.resume(self.name),
+            Repair::Resume => {
+                block_on(self.session.reconcile_kept(self.name, &Named::keeping_programs())).map(drop)
+            }
             Repair::AsReported => {
                 let command =
                     command.ok_or_else(|| CommandError::failed("`kayak status` names no repair"))?;

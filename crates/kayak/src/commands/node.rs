@@ -63,8 +63,8 @@ pub enum NodeCommand {
     },
     /// Restart nodes one after another
     ///
-    /// Each node waits until all members of etcd are connected and all API servers are ready. Pods stay on their nodes, and
-    /// restart with them.
+    /// Each node waits until the cluster is healthy. Then it is cordoned, drained within the disruption budgets, restarted and
+    /// uncordoned. Pods that no other node may take restart with their node, and with `--now` all pods do.
     Reboot(reboot::RebootArgs),
     /// List pods and containers from the container runtime, with the API up or down
     Ps {

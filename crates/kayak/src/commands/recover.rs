@@ -194,7 +194,7 @@ pub fn run(cx: &Context, args: &RecoverArgs) -> Result<ExitCode, CommandError> {
         }
         return Ok(code);
     }
-    if session.reconcile(rendering, &named, None)? && cx.output == Output::Text {
+    if block_on(session.reconcile(rendering, &named, None))? && cx.output == Output::Text {
         output::note("the temporary control plane runs, and stays, also when its node is restarted");
         output::hint("`kayak up` pivots again, and removes it");
     }

@@ -34,12 +34,25 @@ pub(super) fn members(plan: &Plan, seen: &Observed) -> Vec<Violation> {
     found
 }
 
+/// A drained node is uncordoned when it runs again, unless it is removed.
+pub(super) fn drains(plan: &Plan) -> Vec<Violation> {
+    let mut drained = BTreeSet::new();
+    for step in plan.steps() {
+        match step {
+            Step::Drain(node) => drop(drained.insert(node)),
+            Step::Uncordon(node) | Step::RemoveNode(node) => drop(drained.remove(node)),
+            _ => {}
+        }
+    }
+    drained.into_iter().map(|node| Violation::NodeStaysCordoned { node: node.clone() }).collect()
+}
+
 /// Running nodes need the images before anything refers to them. Created nodes get them.
 pub(super) fn images(plan: &Plan, seen: &Observed) -> Vec<Violation> {
     let lacking = seen.nodes.iter().filter(|(_, node)| !node.missing_images.is_empty());
     let mut lacking: BTreeSet<&String> = lacking.map(|(name, _)| name).collect();
     let mut found: BTreeSet<&String> = BTreeSet::new();
-    for step in plan.phases.iter().flat_map(|phase| &phase.steps) {
+    for step in plan.steps() {
         match step {
             Step::LoadImages { node, .. } | Step::CreateNode(node) => drop(lacking.remove(node)),
             Step::WriteFiles { node, paths } if paths.iter().any(|path| is_of_etcd(path)) => {
@@ -64,7 +77,7 @@ pub(super) fn versions(plan: &Plan, seen: &Observed) -> Vec<Violation> {
     }
     // A temporary API server has the new version, and the old ones end before it starts.
     let is_temporary = |step: &Step| matches!(step, Step::PlaceTemporary(_));
-    if new <= old || plan.phases.iter().flat_map(|phase| &phase.steps).any(is_temporary) {
+    if new <= old || plan.steps().any(is_temporary) {
         return Vec::new();
     }
     let is_api_server = |check: &Check| matches!(check, Check::RolledOut(id) if id.name == KUBE_APISERVER);
