@@ -28,6 +28,9 @@ pub struct Origin {
     pub configuration: String,
 }
 
+/// Begins the trouble of a node that could not unpack its volumes.
+pub const NOT_RESTORED: &str = "The volumes of the backup were not restored";
+
 /// The first file of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {

@@ -71,6 +71,16 @@ pub enum Event {
         #[serde(flatten)]
         progress: shutdown::Progress,
     },
+    /// A restored claim whose data are gone.
+    EmptyVolume {
+        claim: String,
+        node: String,
+    },
+    /// A restored claim whose volume is on a machine that joined.
+    RemoteVolume {
+        claim: String,
+        node: String,
+    },
     WebhooksSuspended {
         configuration: String,
     },

@@ -4,12 +4,21 @@ pub mod drill;
 pub mod images;
 pub mod join;
 pub mod reboot;
+pub mod recover;
+pub mod restore;
 pub mod sandbox;
 pub mod upgrade;
 
 use std::io;
+use std::net::IpAddr;
 
+use camino::Utf8PathBuf;
+use kayak_core::plan::{Check, NotLost, Observed};
+
+use crate::cluster::ClusterHandle;
 use crate::driver::DriverError;
+use crate::reconcile::{ReconcileError, observe};
+use crate::store::asset_dir::AssetDirError;
 
 /// Why an operation is refused, or fails outside of its plans.
 #[derive(Debug, thiserror::Error)]
@@ -18,10 +27,32 @@ pub enum OperationError {
     File(#[from] io::Error),
     #[error(transparent)]
     Driver(#[from] DriverError),
+    #[error(transparent)]
+    Assets(#[from] AssetDirError),
+    #[error(transparent)]
+    Plan(#[from] ReconcileError),
+    #[error(transparent)]
+    NotLost(#[from] NotLost),
+    #[error("the API does not answer: {0}")]
+    NoApi(String),
     #[error("there is no node `{0}`")]
     NoNode(String),
     #[error("which nodes? There is no interrupted run to continue")]
     NoSeries,
     #[error("without `{0}` etcd would have no majority")]
     NeededForMajority(String),
+    #[error("`{0}` is no file")]
+    NoEtcdData(Utf8PathBuf),
+    #[error("`{node}` is not lost: its etcd answers at {address}")]
+    Answers { node: String, address: IpAddr },
+    #[error("the assets in `{directory}` are of another cluster: {difference}")]
+    OtherCluster { directory: Utf8PathBuf, difference: String },
+    #[error("the promoted controllers would keep their data: {}", .0.join(", "))]
+    KeepData(Vec<String>),
+}
+
+/// Observes the nodes for a plan that needs the API.
+async fn with_api(cluster: &ClusterHandle) -> Result<Observed, OperationError> {
+    cluster.readyz().await.map_err(OperationError::NoApi)?;
+    Ok(Observed { holding: [Check::ApiServes].into(), ..observe::containers(cluster).await? })
 }

@@ -181,13 +181,26 @@ pub async fn decide(
     roles::check(cluster, directory, &observed, named).await?;
     settings::check(cluster, &observed).await?;
     let plan = plan(&Desired { cluster: &cluster.assets.cluster, objects: &objects, named }, &observed);
-    if let Some(note) = lint(&plan, &observed).into_iter().next() {
-        return Err(ReconcileError::Unsafe(note));
-    }
+    require_safe(&plan, &observed)?;
     let needs = disks::needs(cluster, &plan).await.map_err(ReconcileError::Driver)?;
     disk::require("restore the data", &needs)?;
     tracing::info!("plan:\n{plan}");
     Ok(Decision { plan, observed })
+}
+
+fn require_safe(plan: &Plan, seen: &Observed) -> Result<(), ReconcileError> {
+    lint(plan, seen).into_iter().next().map_or(Ok(()), |found| Err(ReconcileError::Unsafe(found)))
+}
+
+impl Executor<'_> {
+    /// Lints and executes a plan with which an operation prepares a cluster for [`reconcile`], or does without it.
+    pub(crate) async fn run(&self, plan: &Plan, seen: &Observed) -> Result<(), ReconcileError> {
+        require_safe(plan, seen)?;
+        for phase in plan.phases.iter().filter(|phase| !phase.steps.is_empty()) {
+            Box::pin(self.phase(phase)).await?;
+        }
+        Ok(())
+    }
 }
 
 /// Finds a key that the whole cluster depends on and that would be issued again, although nodes exist.

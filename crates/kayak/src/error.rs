@@ -391,6 +391,7 @@ fn unsafe_plan(note: &Violation) -> &'static str {
         | Violation::AppliesWithoutApi
         | Violation::NodeStaysStopped { .. }
         | Violation::NodeStaysCordoned { .. }
+        | Violation::TooEarly { .. }
         | Violation::DeletesDesired { .. } => "this is a bug in kayak",
     }
 }

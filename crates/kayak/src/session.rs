@@ -16,6 +16,8 @@ use kayak_core::render::assets::CLUSTER_FILE;
 use kayak_engine::cluster::ClusterHandle;
 use kayak_engine::event::Event;
 use kayak_engine::health::{status, webhooks};
+use kayak_engine::operations::OperationError;
+use kayak_engine::reconcile::execute::Executor;
 use kayak_engine::reconcile::{Decision, Options, ReconcileError, reconcile};
 use kayak_engine::store::asset_dir;
 
@@ -150,6 +152,21 @@ impl<'a> Session<'a> {
         let assets = asset_dir::read(&self.cx.dirs.assets(cluster))?;
         self.reconcile(Rendering::kept(assets)?, named, None).await
     }
+}
+
+/// Runs an operation that makes its own plan, and prints the events. Nodes stop without waiting for their pods.
+pub async fn execute<T>(
+    cx: &Context,
+    cluster: &ClusterHandle,
+    args: &RunArgs,
+    operation: impl AsyncFnOnce(&Executor<'_>) -> Result<T, OperationError>,
+) -> Result<T, CommandError> {
+    let (progress, directory) = (Progress::new(cx.output), &cx.dirs.assets(cluster.assets.cluster.name()));
+    let report = &|event| progress.event(&event);
+    let executor = Executor { cluster, directory, report, timeout: args.timeout(), stop_mode: StopMode::Now };
+    let done = operation(&executor).await;
+    progress.finish();
+    Ok(done?)
 }
 
 /// Adds what `kayak status` knows of the cause, such as a webhook that rejects all requests.

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use fs_err as fs;
+use kayak_core::backup::NOT_RESTORED;
 use kayak_core::base::paths::{GIVEN_VOLUMES_DIR, VOLUMES_DIR};
 use kayak_core::plan::look::Storage;
 use kayak_system::durable::sync_directory;
@@ -17,8 +18,6 @@ const ATTRIBUTES: [&str; 3] = ["--numeric-owner", "--xattrs", "--xattrs-include=
 /// The prefix of kayak's directories. They are beside the volumes, which may have a separate disk.
 const OWN: &str = ".kayak-";
 const SUBJECT: &str = "volumes";
-/// Begins the trouble of a node that could not unpack its volumes.
-pub const NOT_RESTORED: &str = "The volumes of the backup were not restored";
 
 /// Returns the command that prints all volumes as a tar archive, and nothing if there are none. It exits with 1 if files
 /// changed meanwhile.

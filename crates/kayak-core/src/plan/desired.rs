@@ -1,6 +1,6 @@
 //! The state that a plan leads to.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use camino::Utf8PathBuf;
 use serde::{Deserialize, Serialize};
@@ -55,6 +55,37 @@ pub struct Recover {
     /// Nodes that get volumes with these data, each with a tar archive.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<(String, Utf8PathBuf)>,
+    /// The node that the volumes of the former nodes are bound to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub successor: Option<String>,
+    /// The former nodes of lost `machines`, which the driver still records.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub given_up: Vec<String>,
+}
+
+impl Recover {
+    /// Restores a backup of these `nodes`, with the `archives` of their volumes. The last node, which runs pods of users, gets
+    /// the volumes of the nodes that the cluster does not have.
+    pub fn of_backup(
+        cluster: &Cluster,
+        nodes: &[String],
+        snapshot: Utf8PathBuf,
+        archives: &BTreeMap<String, Utf8PathBuf>,
+    ) -> Self {
+        let exists = |name: &&String| cluster.nodes.iter().any(|node| node.name == **name);
+        let successor = cluster.nodes.last().map(|node| node.name.clone());
+        let receiver = |from| Some(from).filter(exists).or(successor.as_ref()).cloned();
+        Self {
+            etcd: Some(EtcdData::File(snapshot)),
+            former_nodes: nodes.iter().filter(|node| !exists(node)).cloned().collect(),
+            volumes: archives
+                .iter()
+                .filter_map(|(from, file)| Some((receiver(from)?, file.clone())))
+                .collect(),
+            successor,
+            ..Self::default()
+        }
+    }
 }
 
 /// The data of a new cluster of one etcd member. All other members join it without data.

@@ -1,5 +1,6 @@
 //! Safety rules for every plan. They share no code with the planner, so that a mistake there is found here.
 
+mod order;
 mod rollout;
 
 use std::collections::BTreeSet;
@@ -72,9 +73,14 @@ pub enum Violation {
     LeavesData {
         node: String,
     },
-    /// The data of a running member are replaced.
+    /// The data or the volumes of a running node are replaced.
     OrdersRunning {
         node: String,
+    },
+    /// A step comes without a step that has to precede it.
+    TooEarly {
+        step: String,
+        needs: String,
     },
 }
 
@@ -110,7 +116,8 @@ impl fmt::Display for Violation {
             Self::LeavesData { node } => {
                 write!(f, "leaves old data of etcd on `{node}`, which could later be taken for the cluster's")
             }
-            Self::OrdersRunning { node } => write!(f, "replaces the data of etcd on `{node}` while it runs"),
+            Self::OrdersRunning { node } => write!(f, "replaces the data of `{node}` while it runs"),
+            Self::TooEarly { step, needs } => write!(f, "would {step}, but first has to {needs}"),
             Self::RemovesDesired { node } => {
                 write!(f, "removes node `{node}`, which is in the configuration")
             }
@@ -133,6 +140,7 @@ pub fn lint(plan: &Plan, seen: &Observed) -> Vec<Violation> {
     let mut quorum = Quorum::of(seen);
     found.extend(rollout::images(plan, seen));
     found.extend(check_orders(plan, seen));
+    found.extend(order::check(plan, seen));
     found.extend(rollout::drains(plan));
     found.extend(rollout::members(plan, seen));
     found.extend(rollout::versions(plan, seen));
@@ -180,6 +188,10 @@ pub fn lint(plan: &Plan, seen: &Observed) -> Vec<Violation> {
                 | Step::Delete(_)
                 | Step::Drain(_)
                 | Step::DeleteInstances(_)
+                | Step::ForgetNode(_)
+                | Step::Demote(_)
+                | Step::MoveVolumes { .. }
+                | Step::CreateVolumes
                     if !api_seen && !holding.contains(&Check::ApiServes) =>
                 {
                     found.push(Violation::AppliesWithoutApi);
@@ -188,9 +200,11 @@ pub fn lint(plan: &Plan, seen: &Observed) -> Vec<Violation> {
                 Step::ForgetNode(node) if seen.nodes.contains_key(node) => {
                     found.push(Violation::RemovesDesired { node: node.clone() });
                 }
-                Step::RemoveMember(node) => found.extend(quorum.remove(node, step)),
+                Step::RemoveMember(node) | Step::Demote(node) => found.extend(quorum.remove(node, step)),
                 Step::RemoveNode(node) => {
-                    if !seen.stale_nodes.contains_key(node) {
+                    let is_forgotten =
+                        plan.steps().any(|it| matches!(it, Step::ForgetNode(it) if it == node));
+                    if !seen.stale_nodes.contains_key(node) && !is_forgotten {
                         found.push(Violation::RemovesDesired { node: node.clone() });
                     }
                     // A voting member must have been removed from the cluster before.
@@ -212,6 +226,9 @@ pub fn lint(plan: &Plan, seen: &Observed) -> Vec<Violation> {
                 | Step::Order { .. }
                 | Step::GiveEtcdData { .. }
                 | Step::GiveVolumes { .. }
+                | Step::CheckVolumes(_)
+                | Step::MoveVolumes { .. }
+                | Step::CreateVolumes
                 | Step::ForgetNode(_)
                 | Step::WriteFiles { .. } => {}
             }
@@ -237,14 +254,9 @@ fn orders(plan: &Plan) -> impl Iterator<Item = (usize, &str, Order)> {
 /// Only one member may continue alone, after all others have discarded their data, and only without a majority.
 fn check_orders(plan: &Plan, seen: &Observed) -> Vec<Violation> {
     let mut found = Vec::new();
-    let steps: Vec<_> = plan.steps().collect();
     let has_majority =
         matches!(seen.api, Fact::Known(_)) || seen.holding.iter().any(|c| matches!(c, Check::Member(_)));
     for (at, node, order) in orders(plan) {
-        let runs = seen.nodes.get(node).is_none_or(|node| node.container == ContainerState::Running);
-        if runs && !steps[..at].contains(&&Step::StopNode(node.into())) {
-            found.push(Violation::OrdersRunning { node: node.into() });
-        }
         // A snapshot replaces the data of a majority, too.
         if has_majority && order == Order::Alone {
             found.push(Violation::AbandonsMajority { node: node.into() });

@@ -62,6 +62,8 @@ pub enum PhaseId {
     /// Remove what is no longer in the configuration, if the user named it.
     Remove,
     Verify,
+    /// Give every claim of restored data a volume.
+    Volumes,
 }
 
 impl PhaseId {
@@ -104,7 +106,18 @@ pub enum Step {
         node: String,
         file: Utf8PathBuf,
     },
-    /// Deletes the object and the pods of a node that is dead and to be removed, or exists only in restored data.
+    /// Fail if the node could not unpack its archives of volumes.
+    CheckVolumes(String),
+    /// Bind the volumes of a former node to the node that has got their data.
+    MoveVolumes {
+        from: String,
+        to: String,
+    },
+    /// Give an empty volume to each claim whose data are gone: its pod would never start.
+    CreateVolumes,
+    /// Remove the label that has promoted a node, and wait until its agent has left etcd.
+    Demote(String),
+    /// Deletes the objects and the pods of a node that is dead and to be removed, or exists only in restored data.
     ForgetNode(String),
     /// Write files of a node, by their absolute paths there.
     WriteFiles {
@@ -173,6 +186,10 @@ impl Step {
             Self::Order { .. }
             | Self::GiveEtcdData { .. }
             | Self::GiveVolumes { .. }
+            | Self::CheckVolumes(_)
+            | Self::MoveVolumes { .. }
+            | Self::CreateVolumes
+            | Self::Demote(_)
             | Self::ForgetNode(_)
             | Self::WriteAssets { .. }
             | Self::PrepareNetwork
@@ -213,6 +230,10 @@ impl fmt::Display for Step {
             }
             Self::GiveEtcdData { node, file } => write!(f, "copy etcd's data from `{file}` to `{node}`"),
             Self::GiveVolumes { node, .. } => write!(f, "copy volumes to `{node}`"),
+            Self::CheckVolumes(node) => write!(f, "check that `{node}` has unpacked its volumes"),
+            Self::MoveVolumes { from, to } => write!(f, "bind the volumes of `{from}` to `{to}`"),
+            Self::CreateVolumes => f.write_str("create the volumes whose data are gone"),
+            Self::Demote(node) => write!(f, "demote `{node}` to a worker"),
             Self::ForgetNode(node) => write!(f, "delete the former node `{node}`"),
             Self::WriteFiles { node, paths } => write!(f, "write {} on `{node}`", list(paths, "files")),
             Self::InstallKayak(node) => write!(f, "install this kayak for the pods of `{node}`"),
@@ -268,6 +289,12 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// Runs `steps` in one phase without a gate.
+    pub fn of(id: PhaseId, steps: impl IntoIterator<Item = Step>) -> Self {
+        let phase = Phase { id, steps: steps.into_iter().collect(), gate: Vec::new() };
+        Self { phases: vec![phase], ..Self::default() }
+    }
+
     /// Runs `steps`, then starts `nodes` and waits for their etcd members; to [`lint`](super::lint) a disruption.
     pub fn disruption(steps: impl IntoIterator<Item = Step>, nodes: &[String]) -> Self {
         let steps = steps.into_iter().chain(nodes.iter().cloned().map(Step::StartNode)).collect();

@@ -58,7 +58,7 @@ pub fn plan(desired: &Desired<'_>, seen: &Observed) -> Plan {
     let steps = Step::apply(passed_on).into_iter().collect();
     phases.push(Phase { id: PhaseId::PassOn, steps, gate: Vec::new() });
     let verify = verify(desired, seen, &phases);
-    phases.extend([remove, verify, remove::prune(seen)]);
+    phases.extend([remove, verify, remove::prune(seen), recover::bind_volumes(desired)]);
     phases.retain(|phase| !recover::stays(desired) || phase.id <= PhaseId::Temporary);
     // Such a recovery replaces everything that was observed.
     let held = if recover::etcd(desired).is_some() { &BTreeSet::new() } else { &seen.holding };

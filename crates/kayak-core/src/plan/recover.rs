@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use camino::Utf8PathBuf;
 
 use super::check::Check;
-use super::desired::{Desired, EtcdData};
+use super::desired::{Desired, EtcdData, Recover};
 use super::observed::{ContainerState, Fact, Observed};
 use super::phase::{Phase, PhaseId, Step};
 use crate::cluster::{Node, Role};
@@ -147,4 +147,17 @@ pub(super) fn nodes(desired: &Desired<'_>, seen: &Observed) -> Option<Phase> {
     steps.extend([Step::Order { node: name(), order }, Step::StartNode(name())]);
     let gate = vec![Check::UnitsReady(name()), Check::Member(name())];
     Some(Phase { id: PhaseId::Nodes, steps, gate })
+}
+
+/// Gives every claim in a snapshot a volume on an existing node.
+pub(super) fn bind_volumes(desired: &Desired<'_>) -> Phase {
+    let mut steps = Vec::new();
+    if let Some(recover @ Recover { etcd: Some(EtcdData::File(_)), .. }) = &desired.named.recover {
+        let bind =
+            |from: &String| Some(Step::MoveVolumes { from: from.clone(), to: recover.successor.clone()? });
+        steps.extend(recover.former_nodes.iter().filter_map(bind));
+        let receivers: BTreeSet<_> = volumes(desired).map(|(node, _)| node.clone()).collect();
+        steps.extend(receivers.into_iter().map(Step::CheckVolumes).chain([Step::CreateVolumes]));
+    }
+    Phase { id: PhaseId::Volumes, steps, gate: Vec::new() }
 }

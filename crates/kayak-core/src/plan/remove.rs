@@ -26,6 +26,7 @@ pub(super) fn phase(desired: &Desired<'_>, seen: &Observed) -> Phase {
         steps.extend(member.then(|| Step::RemoveMember(node.clone())));
         steps.push(Step::RemoveNode(node.clone()));
     }
+    steps.extend(desired.named.recover.iter().flat_map(|it| &it.given_up).cloned().map(Step::RemoveNode));
     delete(steps, objects)
 }
 

@@ -1,6 +1,6 @@
 //! Plans of the operations besides `up` and `recover`.
 
-use kayak_core::plan::{Check, Plan, Reboot, Step, Violation, lint};
+use kayak_core::plan::{Check, ContainerState, PhaseId, Plan, Reboot, Recover, Step, Violation, lint};
 
 use crate::fleet::{Fleet, steps};
 
@@ -36,4 +36,41 @@ fn reboot_of_one_of_two_controllers_is_refused() {
     assert!(matches!(lint(&two.unchecked_plan(), &two.seen)[..], [Violation::LosesQuorum { .. }]));
     let plan = rebooting("controllers: 3", "controller-1", true).plan();
     assert!(plan.phases[0].gate.contains(&Check::Member("controller-1".into())), "{plan}");
+}
+
+/// Breaks a valid plan in one way after another.
+#[test]
+fn lint_finds_each_violation_of_a_restore() {
+    let mut fleet = Fleet::healthy("workers: 1");
+    let nodes = ["controller-0", "worker-0", "worker-1"].map(str::to_owned);
+    let archives = [("worker-1".into(), "worker-1.tar".into())].into();
+    fleet.named.recover = Some(Recover::of_backup(&fleet.assets.cluster, &nodes, "a.db".into(), &archives));
+    let worker = || "worker-0".to_owned();
+    let bind = Step::MoveVolumes { from: "worker-1".into(), to: worker() };
+    assert_eq!(
+        fleet.plan().phases.last().unwrap().steps,
+        [bind, Step::CheckVolumes(worker()), Step::CreateVolumes]
+    );
+
+    let found = |plan: Plan| lint(&plan, &fleet.seen).iter().map(ToString::to_string).collect::<String>();
+    let running = without(fleet.plan(), |step| *step == Step::StopNode(worker()));
+    assert_eq!(found(running), "replaces the data of `worker-0` while it runs");
+    let unchecked = without(fleet.plan(), |step| matches!(step, Step::CheckVolumes(_)));
+    assert!(found(unchecked).ends_with("first has to check that `worker-0` has unpacked its volumes"));
+    let mut late = fleet.plan();
+    let steps = &mut late.phases[0].steps;
+    let copy = steps.remove(steps.iter().position(|step| matches!(step, Step::GiveVolumes { .. })).unwrap());
+    steps.push(copy);
+    assert!(found(late).ends_with("first has to copy volumes to `worker-0`"));
+}
+
+#[test]
+fn demotion_needs_an_api_and_leaves_a_majority() {
+    let mut fleet = Fleet::healthy("workers: 1");
+    fleet.node("worker-0").member = true;
+    let plan = Plan::of(PhaseId::Rollout, [Step::Demote("worker-0".into())]);
+    assert_eq!(lint(&plan, &fleet.seen), []);
+    fleet.node("controller-0").container = ContainerState::Stopped;
+    assert!(matches!(lint(&plan, &fleet.seen)[..], [Violation::LosesQuorum { .. }]));
+    assert_eq!(lint(&plan, &Fleet::absent("").seen), [Violation::AppliesWithoutApi]);
 }

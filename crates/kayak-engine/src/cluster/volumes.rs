@@ -35,15 +35,15 @@ pub fn names(directory: &Utf8Path) -> io::Result<Vec<String>> {
 
 /// A bound volume of the StorageClass.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Claimed {
+pub(crate) struct Claimed {
     /// `NAMESPACE/NAME`.
-    pub claim: String,
-    pub node: String,
+    pub(crate) claim: String,
+    pub(crate) node: String,
     path: String,
 }
 
 impl Claimed {
-    fn of(volume: &Value) -> Option<Self> {
+    pub(crate) fn of(volume: &Value) -> Option<Self> {
         let text = |pointer: &str| volume.pointer(pointer)?.as_str();
         let path = text("/spec/local/path")?;
         let is_own = Utf8Path::new(path).parent() == Some(VOLUMES_DIR.into()) && !path.ends_with("..");
@@ -55,7 +55,7 @@ impl Claimed {
     }
 
     /// Creates the directory as the provisioner does, unless it exists. Returns whether it was missing.
-    pub async fn create_if_missing(&self, cluster: &ClusterHandle) -> Result<bool, DriverError> {
+    pub(crate) async fn create_if_missing(&self, cluster: &ClusterHandle) -> Result<bool, DriverError> {
         let script = r#"test -e "$0" || { mkdir -m 0777 -p "$0" && sync "$0" "$0/.." && echo created; }"#;
         let command = ["sh", "-c", script, &self.path].map(str::to_owned);
         let output = cluster.driver.output(&cluster.node_id(&self.node), &command).await?;
@@ -74,12 +74,8 @@ pub(crate) async fn list(client: &kube::Client) -> Result<Vec<Value>, ApiError> 
     Ok(volumes.list(&ListParams::default()).await.map_err(failed)?.iter().map(|it| json!(it)).collect())
 }
 
-pub async fn claimed(client: &kube::Client) -> Result<Vec<Claimed>, ApiError> {
-    Ok(list(client).await?.iter().filter_map(Claimed::of).collect())
-}
-
 /// Binds the StorageClass's volumes of one node to another, which has got their data. Their claims stay.
-pub async fn move_to(client: &kube::Client, from: &str, to: &str) -> Result<(), ApiError> {
+pub(crate) async fn move_to(client: &kube::Client, from: &str, to: &str) -> Result<(), ApiError> {
     const NODES: &str = "/spec/nodeAffinity/required/nodeSelectorTerms/0/matchExpressions/0/values";
     let id = |name: &str| ObjectId::new("v1", "PersistentVolume", None, name);
     let volumes = api::handle(client, &id(""));

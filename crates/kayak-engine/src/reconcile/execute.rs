@@ -26,7 +26,7 @@ use kube::api::{Patch, PatchParams};
 use serde_json::json;
 
 use crate::api::{self, ApiError};
-use crate::cluster::{ClusterHandle, failure};
+use crate::cluster::{ClusterHandle, failure, volumes};
 use crate::driver::{DriverError, ExecIo, ExecOutput, FileContent, NodeFile};
 use crate::event::{Event, Listener};
 use crate::reconcile::check::{self, GateError};
@@ -66,18 +66,20 @@ pub enum ExecuteError {
     /// Its objects would be replaced by outdated ones.
     #[error("the cluster is managed on the machine of `{0}`")]
     Managed(String),
+    #[error("only the objects are restored on `{node}`: {trouble}")]
+    NoVolumes { node: String, trouble: String },
     #[error("the plan names `{0}`, which is not among the assets")]
     NotAnAsset(String),
 }
 
-pub(crate) struct Executor<'a> {
-    pub(crate) cluster: &'a ClusterHandle,
+pub struct Executor<'a> {
+    pub cluster: &'a ClusterHandle,
     /// The asset directory.
-    pub(crate) directory: &'a Utf8Path,
-    pub(crate) report: Listener<'a>,
+    pub directory: &'a Utf8Path,
+    pub report: Listener<'a>,
     /// The timeout of each gate.
-    pub(crate) timeout: Duration,
-    pub(crate) stop_mode: StopMode,
+    pub timeout: Duration,
+    pub stop_mode: StopMode,
 }
 
 impl Executor<'_> {
@@ -85,13 +87,17 @@ impl Executor<'_> {
     pub(crate) async fn phase(&self, phase: &Phase) -> Result<(), ExecuteError> {
         let start = Instant::now();
         (self.report)(Event::PhaseStarted { phase: phase.id });
+        // Until its first order, a recovery can be taken back.
+        let is_order = |step: &Step| matches!(step, Step::Order { .. });
+        let mut can_abandon = phase.steps.iter().any(is_order);
         for steps in phase.steps.chunk_by(|one, next| one.node().is_some() && next.node().is_some()) {
             if let Err(error) = self.parallel(phase.id, steps).await {
-                if matches!(steps, [Step::GiveEtcdData { .. } | Step::GiveVolumes { .. }]) {
+                if can_abandon {
                     self.abandon_restore(phase).await;
                 }
                 return Err(error);
             }
+            can_abandon &= !steps.iter().any(is_order);
         }
         let waits: FuturesUnordered<_> = phase
             .gate
@@ -145,7 +151,11 @@ impl Executor<'_> {
             Step::GiveVolumes { node, file } => {
                 self.put(node, &given_volumes(file), FileContent::CopyOf(file.clone())).await?;
             }
-            Step::ForgetNode(node) => self.delete(&[node_id(node)]).await?,
+            Step::CheckVolumes(node) => self.check_volumes(node).await?,
+            Step::MoveVolumes { from, to } => volumes::move_to(cluster.client(), from, to).await?,
+            Step::CreateVolumes => self.create_volumes().await?,
+            Step::Demote(node) => remote::demote(cluster, node, self.timeout).await?,
+            Step::ForgetNode(node) => remote::forget_node(cluster, node).await?,
             Step::WriteFiles { node, paths } => self.write_files(node, paths).await?,
             Step::InstallKayak(node) => install_kayak(cluster, node).await?,
             Step::UpdateNode(name) => {

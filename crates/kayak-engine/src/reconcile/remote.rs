@@ -153,7 +153,11 @@ pub async fn remove(
 }
 
 /// Removes the label of controllers from a node, and waits until its agent has left etcd.
-pub async fn demote(cluster: &ClusterHandle, node: &str, timeout: Duration) -> Result<(), RemoteError> {
+pub(crate) async fn demote(
+    cluster: &ClusterHandle,
+    node: &str,
+    timeout: Duration,
+) -> Result<(), RemoteError> {
     let label = &cluster.assets.cluster.config.controller_label.name;
     let patch = json!({ "metadata": { "labels": { label: null } } });
     let patched =
@@ -162,10 +166,11 @@ pub async fn demote(cluster: &ClusterHandle, node: &str, timeout: Duration) -> R
     wait_for_demotion(cluster.client(), node, timeout).await
 }
 
-/// Removes a controller that was lost for good, after etcd has continued without it.
-pub async fn remove_lost(cluster: &ClusterHandle, node: &str) -> Result<(), RemoteError> {
-    forget_controller(cluster.client(), node).await?;
-    delete(cluster, node).await.map(drop)
+/// Deletes what the API has of a node that never returns. The list of controllers comes last: an interrupted takeover finds the
+/// node there again.
+pub(crate) async fn forget_node(cluster: &ClusterHandle, node: &str) -> Result<(), RemoteError> {
+    delete(cluster, node).await?;
+    forget_controller(cluster.client(), node).await
 }
 
 /// Removes a node from the list of controllers, to which its own agent may have added it.

@@ -92,6 +92,9 @@ async fn serve(sim: Arc<Sim>, request: Request<Body>) -> Result<Response<Body>, 
                 apply(&sim, &key, desired, &query).await
             }
         }
+        (Method::POST | Method::PUT, _) => {
+            write(&sim, &serde_json::from_slice(&request.into_body().collect_bytes().await?)?).await
+        }
         (Method::DELETE, Place::Object(key)) => {
             sim.effect(&format!("delete {key:?}")).await;
             connect(&sim)?;
@@ -121,6 +124,15 @@ async fn evict(sim: &Sim, pod: &Key) -> Result<Response<Body>, Failure> {
     } else {
         not_found()
     })
+}
+
+/// Creates or replaces an object.
+async fn write(sim: &Sim, object: &Value) -> Result<Response<Body>, Failure> {
+    let id = Object::new(object.clone())?.id();
+    sim.effect(&format!("write {id}")).await;
+    connect(sim)?;
+    sim.change_etcd(|etcd| etcd.change(&id, |stored| assert!(stored.apply("writer", object, true).is_ok())));
+    Ok(answer(StatusCode::OK, object))
 }
 
 async fn merge(sim: &Sim, key: &Key, patch: &Value) -> Result<Response<Body>, Failure> {

@@ -13,8 +13,8 @@ use kayak_core::health::preflight::Finding;
 use kayak_core::node::disk::{Disk, GIB};
 use kayak_core::plan::ContainerState;
 use kayak_engine::driver::{
-    Cause, ClusterSpec, Comparison, Driver, DriverError, ExecIo, MountReport, NetworkReport, NodeFile,
-    NodeId, NodeSpec, PERSISTENT, WrittenPath,
+    Cause, ClusterSpec, Comparison, Driver, DriverError, ExecIo, FileContent, MountReport, NetworkReport,
+    NodeFile, NodeId, NodeSpec, PERSISTENT, WrittenPath,
 };
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 
@@ -107,6 +107,7 @@ impl Driver for SimDriver {
             None => world.node = Some(Node::new(spec.clone())),
         });
         self.sim.effect("copy the images").await;
+        self.sim.change(World::take_room)?;
         self.sim.change(|world| {
             let images = world.prepared_images.iter().cloned();
             world.node.iter_mut().for_each(|node| node.images.extend(images.clone()));
@@ -150,9 +151,9 @@ impl Driver for SimDriver {
         Ok(())
     }
 
-    async fn remove(&self, _: &NodeId) -> Result<(), DriverError> {
+    async fn remove(&self, id: &NodeId) -> Result<(), DriverError> {
         self.sim.effect("remove the node").await;
-        self.sim.change(|world| world.node = None);
+        self.sim.change(|world| drop(world.node.take_if(|node| node.spec.id == *id)));
         Ok(())
     }
 
@@ -194,6 +195,13 @@ impl Driver for SimDriver {
             }
             // kayak installs itself for pods, which are simulated.
             ["sh", "-c", script] if script.contains(BINARY_DIR) => Ok(0),
+            ["sh", "-c", script, volume] if script.contains("mkdir") => {
+                self.sim.effect(&format!("create {volume}")).await;
+                self.sim.change(|world| {
+                    world.node.as_mut().unwrap().volumes.entry((*volume).into()).or_default();
+                });
+                Ok(0)
+            }
             // Programs that collect evidence after a timeout.
             _ => Ok(1),
         }
@@ -202,6 +210,9 @@ impl Driver for SimDriver {
     async fn put(&self, id: &NodeId, files: &[NodeFile]) -> Result<(), DriverError> {
         for NodeFile { path, content } in files {
             self.sim.effect(&format!("put {path}")).await;
+            if matches!(content, FileContent::CopyOf(_)) {
+                self.sim.change(World::take_room)?;
+            }
             assert!(PERSISTENT.iter().any(|dir| path.starts_with(dir)), "`{path}` would not last");
             let written = self.sim.change(|world| {
                 let node = world.node.as_mut()?;

@@ -4,10 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use camino::{Utf8Path, Utf8PathBuf};
+use kayak_core::backup::NOT_RESTORED;
 use kayak_core::base::names::TEMPORARY_PREFIX;
 use kayak_core::base::paths::{
-    ETCD_BOOTSTRAP_FILE, ETCD_JOINED_FILE, ETCD_ORDER_FILE, ETCD_SNAPSHOT_FILE, KUBELET_PKI, MANIFEST_DIR,
-    NODE_CONFIG, SECRETS_DIR,
+    ETCD_BOOTSTRAP_FILE, ETCD_JOINED_FILE, ETCD_ORDER_FILE, ETCD_SNAPSHOT_FILE, GIVEN_VOLUMES_DIR,
+    KUBELET_PKI, MANIFEST_DIR, NODE_CONFIG, SECRETS_DIR,
 };
 use kayak_core::node::NodeConfig;
 use kayak_core::object::{Object, ObjectId, short_digest};
@@ -20,11 +21,16 @@ use crate::world::{Node, Pod, Process, World};
 
 /// How many ticks a pod takes to end.
 const GRACE: u32 = 3;
+/// The only volume in archives.
+pub(crate) const VOLUME: &str = "/var/volumes/db";
 
 pub(crate) fn tick(world: &mut World) {
     if let Some(node) = &mut world.node
         && node.running.is_some()
     {
+        if node.running.as_ref().unwrap().age == 0 {
+            node.unpack_volumes();
+        }
         node.age();
         match node.order() {
             Some(Order::Restore) => node.etcd = world.snapshot.clone(),
@@ -87,9 +93,25 @@ impl Node {
         }
     }
 
+    /// Replaces the volume [`VOLUME`] if the node was given an archive. Its content is the archive's name.
+    fn unpack_volumes(&mut self) {
+        self.trouble = None;
+        for (_, content) in self.files.extract_if(.., |path, _| path.starts_with(GIVEN_VOLUMES_DIR)) {
+            match content {
+                FileContent::CopyOf(file) if file == "damaged.tar" => {
+                    self.trouble = Some(NOT_RESTORED.into());
+                }
+                FileContent::CopyOf(file) => drop(self.volumes.insert(VOLUME.into(), file.into())),
+                FileContent::Regular { .. } | FileContent::Link(_) => {}
+            }
+        }
+    }
+
     /// Takes the order about etcd's data.
     fn order(&mut self) -> Option<Order> {
         let order = self.read(ETCD_ORDER_FILE.into()).map(String::from_utf8_lossy)?.parse().unwrap();
+        let has_snapshot = self.read(ETCD_SNAPSHOT_FILE.into()).is_some_and(|data| !data.is_empty());
+        assert!(order != Order::Restore || has_snapshot, "etcd would never start");
         self.files.retain(|path, _| path != ETCD_ORDER_FILE && path != ETCD_SNAPSHOT_FILE);
         Some(order)
     }

@@ -6,25 +6,29 @@ use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_core::base::chain::chain;
+use kayak_core::base::names::{CONTROLLERS_CONFIG_MAP, JOINED_CONFIG_MAP};
 use kayak_core::cluster::{Cluster, Images};
 use kayak_core::config::Config;
-use kayak_core::object::Object;
+use kayak_core::node::shutdown::StopMode;
+use kayak_core::object::{Object, ObjectId};
 use kayak_core::pki::{Authority, KeyStore};
 use kayak_core::plan::{Named, Plan};
 use kayak_core::render::assets::{Assets, Content};
 use kayak_engine::cluster::ClusterHandle;
 use kayak_engine::driver::Cause;
 use kayak_engine::event::Event;
+use kayak_engine::operations::OperationError;
+use kayak_engine::reconcile::execute::Executor;
 use kayak_engine::reconcile::{Options, ReconcileError, decide, reconcile};
 use kayak_engine::store::asset_dir::{self, Write};
 use kayak_engine::store::keystore;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 use time::OffsetDateTime;
 use tokio::task::JoinSet;
 
 use crate::driver::{SimDriver, facts};
-use crate::objects::{Key, Stored};
+use crate::objects::{Key, Path, Stored};
 use crate::sim::{Fault, Sim};
 use crate::world::World;
 use crate::{api, life};
@@ -218,7 +222,7 @@ impl Machine {
     pub(crate) async fn up(&self, desired: &UpRequest) -> Result<bool, Cause> {
         let (assets, issued) = self.render(desired);
         let options = Options {
-            stop_mode: kayak_core::node::shutdown::StopMode::Graceful,
+            stop_mode: StopMode::Graceful,
             directory: &self.kept(),
             issued: &issued,
             named: &self.named(desired),
@@ -231,12 +235,42 @@ impl Machine {
         Ok(reconcile(&self.handle(assets), &options, &report).await?)
     }
 
+    /// Runs an operation that makes its own plan.
+    pub(crate) async fn execute<T>(
+        &self,
+        assets: Assets,
+        operation: impl AsyncFnOnce(&Executor<'_>) -> Result<T, OperationError>,
+    ) -> Result<T, Cause> {
+        let (cluster, directory) = (&self.handle(assets), &self.kept());
+        let report = &|event: Event| self.sim.pass(&format!("{event:?}"));
+        match operation(&Executor { cluster, directory, report, timeout: TIMEOUT, stop_mode: StopMode::Now })
+            .await
+        {
+            Err(OperationError::Plan(error)) => Err(error.into()),
+            done => Ok(done?),
+        }
+    }
+
     /// Creates an object as a user does.
     pub(crate) fn create(&self, object: &Value) -> Key {
         let id = Object::new(object.clone()).unwrap().id();
         let apply = |stored: &mut Stored| assert!(stored.apply("kubectl", object, false).is_ok());
         self.sim.change_etcd(|etcd| etcd.change(&id, apply));
         Key::of(&id)
+    }
+
+    /// Adds the objects of a controller that joined: its Node, the records, and the list of controllers.
+    pub(crate) fn add_controller(&self, node: &str) -> [Key; 3] {
+        let node_key =
+            self.create(&json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "name": node } }));
+        let [records, list] =
+            [(JOINED_CONFIG_MAP, "{}"), (CONTROLLERS_CONFIG_MAP, "192.0.2.12:6443")].map(|(map, entry)| {
+                let (id, path) = (ObjectId::in_system("v1", "ConfigMap", map), Path::keys(&["data", node]));
+                self.sim
+                    .change_etcd(|etcd| etcd.change(&id, |it| it.update("agent", path, Some(json!(entry)))));
+                Key::of(&id)
+            });
+        [node_key, records, list]
     }
 
     pub(crate) fn get(&self, key: &Key) -> Option<Value> {

@@ -15,6 +15,7 @@ mod machine;
 mod objects;
 mod reboot;
 mod recovery;
+mod restore;
 mod seeds;
 mod settings;
 #[path = "../../../kayak-core/tests/common/settings.rs"]

@@ -1,13 +1,16 @@
 //! `kayak recover` with data for etcd, interrupted anywhere and run again.
 
+use kayak_core::base::paths::REPORTED_CONTROLLERS;
 use kayak_core::object::ObjectId;
 use kayak_core::plan::{EtcdData, Named, Recover};
+use kayak_engine::driver::FileContent;
+use kayak_engine::operations::recover;
 use serde_json::json;
 
 use crate::converged::OwnersFields;
 use crate::machine::{Ending, Machine, UpRequest};
 use crate::objects::{Key, Path};
-use crate::sim::{Fault, points};
+use crate::sim::{Fault, every_point, points};
 use crate::world::World;
 
 fn with_data(data: EtcdData) -> UpRequest {
@@ -76,4 +79,35 @@ async fn last_controller_continues_with_its_data() {
     });
     let ends = completed_wherever_killed(&start, EtcdData::Member("controller-0".into())).await;
     assert!(ends.iter().all(has_later));
+}
+
+/// Its machine could otherwise return with the certificate of its kubelet.
+#[tokio::test(start_paused = true)]
+async fn lost_controller_that_had_joined_is_forgotten_wherever_killed() {
+    let start = up().await;
+    let keys = start.add_controller("attic");
+    start.sim.change(|world| {
+        let known = FileContent::private(json!({ "attic": "192.0.2.12:6443" }).to_string());
+        world.node.as_mut().unwrap().files.insert(REPORTED_CONTROLLERS.into(), known);
+        world.lost_majority = true;
+        world.stop();
+    });
+    let recover = async |machine: &Machine| {
+        let cluster = machine.handle(machine.render(&UpRequest::default()).0);
+        let recover = Some(recover::without(&cluster, &["attic".into()], Vec::new()).await?);
+        machine.up(&UpRequest { named: Named { recover, ..Named::default() }, ..UpRequest::default() }).await
+    };
+    for point in every_point(32) {
+        let mut machine = start.copy();
+        let is_done = machine.operate(Some((point, Fault::Kill)), recover).await == Ending::Done;
+        if !is_done {
+            assert_eq!(machine.operate(None, recover).await, Ending::Done, "interrupted {:#?}", machine.cuts);
+        }
+        assert!(has_later(&machine) && machine.plan(&UpRequest::default()).await.1.is_empty());
+        let left: Vec<_> = keys.iter().filter_map(|key| machine.get(key)).collect();
+        assert!(!json!(left).to_string().contains("attic"), "interrupted {:#?}: {left:?}", machine.cuts);
+        if is_done {
+            break;
+        }
+    }
 }

@@ -29,6 +29,11 @@ pub(crate) fn every_point(first: usize) -> impl Iterator<Item = usize> {
     (0..first).chain(points().map(move |point| first + point))
 }
 
+/// As [`points`], with all points of the last phases of a run that passes `count` points.
+pub(crate) fn every_last_point(last: usize, count: usize) -> impl Iterator<Item = usize> {
+    points().take_while(move |point| point + last < count).chain(count - last..count)
+}
+
 /// The points of a run: before each effect, and at each event.
 #[derive(Default)]
 struct Points {
@@ -92,6 +97,11 @@ impl Sim {
         let mut killed = self.killed.subscribe();
         // The sender lives as long as this.
         let _ = killed.wait_for(|killed| *killed).await;
+    }
+
+    /// How many points the run has passed.
+    pub(crate) fn passed(&self) -> usize {
+        self.points.lock().unwrap().passed
     }
 
     /// Describes the last point of the run.

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_core::base::names::TEMPORARY_PREFIX;
 use kayak_core::base::paths::MANIFEST_DIR;
-use kayak_core::node::{InstanceStatus, MemberStatus, Status, UnitStatus};
+use kayak_core::node::{InstanceStatus, Member, MemberStatus, Status, UnitStatus};
 use kayak_core::object::short_digest;
-use kayak_engine::driver::{FileContent, NodeSpec};
+use kayak_engine::driver::{DriverError, FileContent, NodeSpec};
 
 use crate::objects::{Etcd, Key};
 
@@ -29,6 +29,8 @@ pub(crate) struct World {
     pub(crate) has_checkpoints: bool,
     /// Whether a disruption budget refuses all evictions.
     pub(crate) refuses_evictions: bool,
+    /// How many more large writes fit on the disk: images, snapshots and archives.
+    pub(crate) room: Option<usize>,
     /// How often the node was started.
     pub(crate) starts: usize,
     /// Whether the API has answered since the node was started: then it must not stop answering.
@@ -44,6 +46,10 @@ pub(crate) struct Node {
     pub(crate) files: BTreeMap<Utf8PathBuf, FileContent>,
     pub(crate) images: BTreeSet<String>,
     pub(crate) etcd: Etcd,
+    /// The directories of volumes, with their content.
+    pub(crate) volumes: BTreeMap<String, String>,
+    /// Why the archives of volumes could not be unpacked at the last start.
+    pub(crate) trouble: Option<String>,
     /// Pods that are scheduled to the node.
     pub(crate) bound: Vec<Pod>,
     pub(crate) running: Option<Running>,
@@ -99,6 +105,13 @@ impl World {
         self.stop();
     }
 
+    /// Takes the room for a large write.
+    pub(crate) fn take_room(&mut self) -> Result<(), DriverError> {
+        let full = || DriverError::new("write to the node", "no space left on device");
+        self.room = self.room.map(|room| room.checked_sub(1).ok_or_else(full)).transpose()?;
+        Ok(())
+    }
+
     /// Ends the node's container.
     pub(crate) fn stop(&mut self) {
         self.api_answered = false;
@@ -136,10 +149,16 @@ impl World {
             let of_it = running.processes.iter().filter(|(_, process)| process.component == component);
             of_it.map(|(pod, process)| instance(pod, process)).collect()
         };
+        let own = Member { name: node.spec.id.name.clone(), ..Member::default() };
         Some(Status {
             units: units.into(),
+            troubles: node.trouble.iter().cloned().collect(),
             frontends: BALANCED.map(|component| (component.to_owned(), instances(component))).into(),
-            etcd: Some(MemberStatus { healthy: node.serves("etcd"), ..MemberStatus::default() }),
+            etcd: Some(MemberStatus {
+                healthy: node.serves("etcd"),
+                members: vec![own],
+                ..MemberStatus::default()
+            }),
             ..Status::default()
         })
     }
@@ -166,7 +185,16 @@ impl Process {
 impl Node {
     pub(crate) fn new(spec: NodeSpec) -> Self {
         let (files, images, etcd) = (BTreeMap::new(), BTreeSet::new(), Etcd::default());
-        Self { spec, files, images, etcd, bound: Vec::new(), running: None }
+        Self {
+            spec,
+            files,
+            images,
+            etcd,
+            volumes: BTreeMap::new(),
+            trouble: None,
+            bound: Vec::new(),
+            running: None,
+        }
     }
 
     /// Reads a file, following links.

@@ -2,18 +2,14 @@ mod repair;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
-use std::time::Duration;
 
-use camino::{Utf8Path, Utf8PathBuf};
-use kayak_core::base::ports::ETCD_PEER_PORT;
-use kayak_core::plan::{ContainerState, DataSeen, EtcdData, Named, NotLost, Recover, survivor};
-use kayak_core::render::assets::{Assets, CLUSTER_FILE, Content};
-use kayak_engine::cluster::{ClusterHandle, members};
-use kayak_engine::driver::NodeId;
-use kayak_engine::reconcile::{decide, remote};
+use camino::Utf8PathBuf;
+use kayak_core::plan::{EtcdData, Named, Recover};
+use kayak_core::render::assets::CLUSTER_FILE;
+use kayak_engine::cluster::ClusterHandle;
+use kayak_engine::operations::{OperationError, recover};
+use kayak_engine::reconcile::decide;
 use kayak_engine::store::asset_dir;
-use tokio::net::TcpStream;
-use tokio::time::timeout;
 
 use crate::args::RunArgs;
 use crate::context::configuration::Rendering;
@@ -76,9 +72,6 @@ pub struct RecoverArgs {
     run: RunArgs,
 }
 
-/// The database in a member's data directory. etcd writes it in transactions, so a copy after a crash works too.
-const DATABASE: &str = "member/snap/db";
-
 impl RecoverArgs {
     /// Whether no option says what to do.
     fn diagnoses(&self) -> bool {
@@ -87,57 +80,16 @@ impl RecoverArgs {
         !rebuilds && names && self.etcd_data.is_none() && self.assets.is_none()
     }
 
-    /// Returns the data that etcd continues with, unless a majority of its members has it.
-    /// `former` are the nodes of lost machines that have left the configuration.
-    async fn etcd_data(
-        &self,
-        cluster: &ClusterHandle,
-        former: &[String],
-    ) -> Result<Option<EtcdData>, CommandError> {
-        let mut controllers = kayak_engine::cluster::recover::controllers(cluster).await?;
-        let lost = former.iter().filter(|node| self.lost.contains(node));
-        controllers.extend(lost.map(|node| DataSeen {
-            node: node.clone(),
-            is_remote: false,
-            has_data: true,
-        }));
+    async fn recovery(&self, cx: &Context, cluster: &ClusterHandle) -> Result<Recover, OperationError> {
         if let Some(path) = &self.etcd_data {
-            let file = if path.is_dir() { path.join(DATABASE) } else { path.clone() };
-            if !file.is_file() {
-                return Err(CommandError::usage(format!("`{file}` is no file")).hint(
-                    "name a snapshot, or a data directory that holds `member/snap/db`; nothing was changed",
-                ));
-            }
-            let remote = controllers.into_iter().filter(|it| it.is_remote).map(|it| it.node);
-            let remote: Vec<_> = remote.collect();
-            if !remote.is_empty() {
-                return Err(NotLost::OthersHaveData(remote).into());
-            }
-            return Ok(Some(EtcdData::File(file)));
+            return recover::from_file(cluster, path).await;
         }
         if self.lost.is_empty() {
-            return Ok(None);
+            return Ok(Recover { stays: self.temporary, ..Recover::default() });
         }
-        let survivor = survivor(&controllers, &self.lost)?;
-        if cluster.assets.cluster.config.join {
-            require_silent(cluster, &self.lost).await?;
-        }
-        Ok(Some(EtcdData::Member(survivor)))
+        let given_up = cx.machines().map(|machines| machines.give_up(Some(&self.lost))).unwrap_or_default();
+        recover::without(cluster, &self.lost, given_up).await
     }
-}
-
-/// Refuses to give up controllers of other machines whose etcd runs: there would be two clusters. The plan's rules cannot see
-/// that while this machine's nodes are stopped.
-async fn require_silent(cluster: &ClusterHandle, lost: &[String]) -> Result<(), CommandError> {
-    let joined = members::joined(cluster).await?;
-    for (node, address) in joined.into_iter().filter(|(node, _)| lost.contains(node)) {
-        let connected = timeout(Duration::from_secs(2), TcpStream::connect((address, ETCD_PEER_PORT))).await;
-        if matches!(connected, Ok(Ok(_))) {
-            return Err(CommandError::usage(format!("`{node}` is not lost: its etcd answers at {address}"))
-                .hint("start this machine's node with `kayak resume`, or run `kayak stop` on that machine; nothing was changed"));
-        }
-    }
-    Ok(())
 }
 
 pub fn run(cx: &Context, args: &RecoverArgs) -> Result<ExitCode, CommandError> {
@@ -166,15 +118,10 @@ pub fn run(cx: &Context, args: &RecoverArgs) -> Result<ExitCode, CommandError> {
     }
     let session = Session::begin(cx, &assets.cluster, &args.run)?;
     let kept = cx.dirs.assets(&name);
-    let former = cx.machines().map(|machines| machines.give_up(Some(&args.lost))).unwrap_or_default();
     let named = block_on(async {
-        require_same_cluster(cx, &assets, &dir, &kept).await?;
         let cluster = ClusterHandle::new(assets, cx.driver()).await?;
-        let etcd = args.etcd_data(&cluster, &former).await?;
-        let is_remote = |node: &&String| cluster.assets.cluster.nodes.iter().all(|own| own.name != **node);
-        let joined = args.lost.iter().filter(is_remote).filter(|node| !former.contains(node));
-        let former_nodes = former.iter().chain(joined).cloned().collect();
-        let recover = Recover { stays: args.temporary, etcd, former_nodes, ..Recover::default() };
+        recover::require_same_cluster(&cluster, &dir, &kept).await?;
+        let recover = args.recovery(cx, &cluster).await?;
         let revert = args.revert.iter().cloned().collect();
         let named = Named { revert, recover: Some(recover), ..Named::keeping_programs() };
         if !args.yes {
@@ -188,9 +135,12 @@ pub fn run(cx: &Context, args: &RecoverArgs) -> Result<ExitCode, CommandError> {
     let rendering = Rendering::kept(asset_dir::read(&dir)?)?;
     if !args.temporary {
         let code = session.bring_up(rendering, &named, None)?;
-        block_on(forget_remote(cx, &name, &args.lost, &former))?;
-        if args.etcd_data.is_some() && args.run.until.is_none() {
-            block_on(async { crate::session::volumes::create_missing(&cx.open(&name).await?).await })?;
+        for recover in named.recover.iter().filter(|_| args.run.until.is_none()) {
+            for node in recover.former_nodes.iter().filter(|node| !recover.given_up.contains(node)) {
+                output::note(&format!(
+                    "node `{node}` is removed; `kayak down` on its machine removes the rest, if it ever returns"
+                ));
+            }
         }
         return Ok(code);
     }
@@ -199,29 +149,6 @@ pub fn run(cx: &Context, args: &RecoverArgs) -> Result<ExitCode, CommandError> {
         output::hint("`kayak up` pivots again, and removes it");
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// Removes lost controllers of other machines from the cluster. Those of this machine were created again.
-async fn forget_remote(
-    cx: &Context,
-    name: &str,
-    lost: &[String],
-    former: &[String],
-) -> Result<(), CommandError> {
-    let cluster = cx.open(name).await?;
-    for node in former {
-        cluster.driver.remove(&cluster.node_id(node)).await?;
-    }
-    let is_own = |node: &String| {
-        former.contains(node) || cluster.assets.cluster.nodes.iter().any(|own| own.name == *node)
-    };
-    for node in lost.iter().filter(|node| !is_own(node)) {
-        remote::remove_lost(&cluster, node).await?;
-        output::note(&format!(
-            "node `{node}` is removed; `kayak down` on its machine removes the rest, if it ever returns"
-        ));
-    }
-    Ok(())
 }
 
 fn question(cluster: &str, named: &Named) -> String {
@@ -234,42 +161,4 @@ fn question(cluster: &str, named: &Named) -> String {
         ),
     };
     format!("Recover cluster `{cluster}` so?{loss}")
-}
-
-/// Refuses the assets of another cluster: with other keys, the data of this one could not be decrypted.
-async fn require_same_cluster(
-    cx: &Context,
-    assets: &Assets,
-    dir: &Utf8Path,
-    kept: &Utf8Path,
-) -> Result<(), CommandError> {
-    let refused = |difference: &str| {
-        CommandError::usage(format!("the assets in `{dir}` are of another cluster: {difference}")).hint(
-            "name a copy of the cluster's own assets, or a rendering with its `tls` directory; nothing was changed",
-        )
-    };
-    if dir == kept {
-        return Ok(());
-    }
-    if kept.join(CLUSTER_FILE).exists() {
-        let (ours, theirs) = (asset_dir::read_keys(kept)?, asset_dir::read_keys(dir)?);
-        if let Some(root) = ours.differing_root(&theirs) {
-            return Err(refused(&format!("`{root}` differs from the one in `{kept}/tls`")));
-        }
-    }
-    let driver = cx.driver();
-    for node in &assets.cluster.nodes {
-        let id = NodeId::new(assets.cluster.name(), &node.name);
-        if driver.state(&id).await? == ContainerState::Absent {
-            continue;
-        }
-        for (path, content) in assets.node_files(&node.name) {
-            let Content::File(desired) = content else { continue };
-            let found = if path.ends_with("/ca.crt") { driver.get(&id, path.as_ref()).await? } else { None };
-            if found.is_some_and(|found| found != *desired) {
-                return Err(refused(&format!("`{path}` of node `{}` differs", node.name)));
-            }
-        }
-    }
-    Ok(())
 }

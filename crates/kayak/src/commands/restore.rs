@@ -2,17 +2,15 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use kayak_agent::control_plane::etcd::Members;
-use kayak_agent::node::volumes::NOT_RESTORED;
 use kayak_core::backup::{Changes, Index, Origin};
 use kayak_core::cluster::Cluster;
 use kayak_core::config::Config;
 use kayak_core::pki::Authority;
-use kayak_core::plan::{EtcdData, Named, Recover};
-use kayak_core::render::access;
-use kayak_engine::cluster::{ClusterHandle, members, volumes};
-use kayak_engine::health::status;
+use kayak_core::plan::{Named, Recover};
+use kayak_engine::cluster::ClusterHandle;
+use kayak_engine::operations::restore;
 use kayak_engine::operations::sandbox::SNAPSHOT;
-use kayak_engine::reconcile::{decide, remote};
+use kayak_engine::reconcile::decide;
 use kayak_engine::store::{asset_dir, keystore};
 use serde_json::json;
 use time::OffsetDateTime;
@@ -25,7 +23,7 @@ use crate::error::CommandError;
 use crate::output::status::time_and_age;
 use crate::output::{self, Output, Progress};
 use crate::session::backup::{Opened, SourceArgs};
-use crate::session::{Session, confirm, require_own};
+use crate::session::{Session, confirm, execute, require_own};
 
 /// How many objects of each kind of change are listed.
 const LISTED: usize = 20;
@@ -87,54 +85,21 @@ pub fn run(cx: &Context, args: &RestoreArgs) -> Result<ExitCode, CommandError> {
         decide(&cluster, &cx.dirs.assets(name), &BTreeMap::new(), &named).await?;
 
         let present = if runs { present(cx, name).await } else { None };
-        let joined = members::joined(&cluster).await?;
-        let joined: Vec<_> = joined.into_keys().chain(cluster.promoted.clone()).collect();
-        if present.is_none() && !joined.is_empty() {
-            return Err(CommandError::usage(format!("the promoted controllers would keep their data: {}", joined.join(", ")))
-                .hint("start all machines, or give up the lost ones with `kayak recover --lost`; nothing was changed"));
-        }
+        let promoted = restore::promoted(&cluster, present.is_some()).await?;
         print_changes(cx, &backup, &objects, present.as_ref().map(|(_, index)| index))?;
         drop(objects);
         confirm(args.yes, &format!("Restore cluster `{name}` from this backup?"))?;
         if let Some((members, _)) = present {
             keep_present(cx, name, &members).await?;
         }
-        for node in joined {
+        for node in &promoted {
             output::note(&format!("`{node}` leaves etcd, and returns if it is a controller in the backup"));
-            let demoted = remote::demote(&cluster, &node, args.run.timeout()).await;
-            demoted.map_err(|error| {
-                CommandError::from(error)
-                    .hint("this needs an API that accepts writes: run `kayak recover` first")
-            })?;
         }
-
+        let demoted = execute(cx, &cluster, &args.run, async |it| restore::demote(it, &promoted).await).await;
+        demoted.map_err(|error| error.hint("the demotion needs an API that accepts writes"))?;
         Ok((rendering, named))
     })?;
-    let cluster = rendering.assets.cluster.clone();
-    let code = session.with_stop_mode(args.stop.mode()).bring_up(rendering, &named, None)?;
-    if args.run.until.is_none() {
-        block_on(finish_volumes(cx, &cluster, &backup))?;
-    }
-    Ok(code)
-}
-
-/// Gives every restored claim a volume on an existing node.
-async fn finish_volumes(cx: &Context, cluster: &Cluster, backup: &Opened) -> Result<(), CommandError> {
-    let handle = cx.open(cluster.name()).await?;
-    for from in backup.manifest.origin.nodes.iter().filter(|from| successor(cluster, from) != *from) {
-        volumes::move_to(handle.client(), from, successor(cluster, from)).await?;
-    }
-    // An empty volume must not take the place of one that the backup has.
-    let nodes = if backup.volumes.is_empty() { Vec::new() } else { status::report(&handle).await?.nodes };
-    for node in nodes {
-        if let Some(trouble) = node.troubles.iter().find(|trouble| trouble.starts_with(NOT_RESTORED)) {
-            return Err(CommandError::failed(format!(
-                "only the objects are restored on `{}`: {trouble}",
-                node.name
-            )));
-        }
-    }
-    crate::session::volumes::create_missing(&handle).await
+    session.with_stop_mode(args.stop.mode()).bring_up(rendering, &named, None)
 }
 
 /// Returns the given configuration, else that of the existing cluster, else the backup's.
@@ -194,34 +159,15 @@ async fn render(
     Ok(rendering)
 }
 
-/// Returns the node that gets the volumes of a node in the backup: the same one, or else the last, which runs pods of users.
-fn successor<'a>(cluster: &'a Cluster, node: &'a str) -> &'a str {
-    cluster.nodes.iter().find(|it| it.name == node).or(cluster.nodes.last()).map_or(node, |it| &it.name)
-}
-
 fn named(cluster: &Cluster, backup: &Opened) -> Named {
-    let exists = |name: &String| cluster.nodes.iter().any(|node| node.name == *name);
-    let mut volumes = Vec::new();
-    for (from, archive) in &backup.volumes {
-        let to = successor(cluster, from);
-        if to != from {
-            output::note(&format!(
-                "the volumes of `{from}` go to `{to}`; of two directories with one name, one goes to `.kayak-before-*`"
-            ));
-        }
-        volumes.push((to.to_owned(), archive.clone()));
+    let (nodes, snapshot) = (&backup.manifest.origin.nodes, backup.sandbox.directory().join(SNAPSHOT));
+    let recover = Recover::of_backup(cluster, nodes, snapshot, &backup.volumes);
+    for (from, (to, _)) in backup.volumes.keys().zip(&recover.volumes).filter(|(from, to)| **from != to.0) {
+        output::note(&format!(
+            "the volumes of `{from}` go to `{to}`; of two directories with one name, one goes to `.kayak-before-*`"
+        ));
     }
-    let recover = Recover {
-        stays: false,
-        etcd: Some(EtcdData::File(backup.sandbox.directory().join(SNAPSHOT))),
-        former_nodes: backup.manifest.origin.nodes.iter().filter(|node| !exists(node)).cloned().collect(),
-        volumes,
-    };
-    Named {
-        recover: Some(recover),
-        revert: [access::configuration().to_string()].into(),
-        ..Named::keeping_programs()
-    }
+    restore::named(recover)
 }
 
 /// Returns `None` if etcd does not answer.

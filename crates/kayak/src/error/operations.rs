@@ -8,11 +8,29 @@ pub fn advice(error: &OperationError) -> (Kind, Vec<String>) {
     let (kind, hint): (_, String) = match error {
         OperationError::File(error) => return advise(error),
         OperationError::Driver(error) => return advise(error),
+        OperationError::Assets(error) => return advise(error),
+        OperationError::Plan(error) => return advise(error),
+        OperationError::NotLost(error) => return advise(error),
+        OperationError::NoApi(_) => (Kind::Failed, "run `kayak recover` first".into()),
         OperationError::NoNode(_) => (Kind::Usage, "`kayak node list` shows the nodes".into()),
         OperationError::NoSeries => (Kind::Usage, "name some, or use `--all`".into()),
         OperationError::NeededForMajority(_) => {
             let hint = "name other nodes; `kayak stop` and `kayak resume` restart the whole cluster";
             return (Kind::Failed, vec![hint.into()]);
+        }
+        OperationError::NoEtcdData(_) => {
+            (Kind::Usage, "name a snapshot, or a data directory that holds `member/snap/db`".into())
+        }
+        OperationError::Answers { .. } => (
+            Kind::Usage,
+            "start this machine's node with `kayak resume`, or run `kayak stop` on that machine".into(),
+        ),
+        OperationError::OtherCluster { .. } => (
+            Kind::Usage,
+            "name a copy of the cluster's own assets, or a rendering with its `tls` directory".into(),
+        ),
+        OperationError::KeepData(_) => {
+            (Kind::Usage, "start all machines, or give up the lost ones with `kayak recover --lost`".into())
         }
     };
     (kind, vec![format!("{hint}; nothing was changed")])

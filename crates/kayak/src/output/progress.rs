@@ -84,6 +84,8 @@ impl Progress {
                 | Event::RemovalSkipped
                 | Event::Stopped { .. }
                 | Event::StoppingPods { .. }
+                | Event::EmptyVolume { .. }
+                | Event::RemoteVolume { .. }
         );
         if self.output == Output::Json && !is_remark {
             // Serializing an event cannot fail.
@@ -122,6 +124,12 @@ impl Progress {
             }
             Event::Draining { node, reason } => self.waiting(&format!("node `{node}` is drained"), reason),
             Event::StoppingPods { node, progress } => self.stopping_pods(node, progress),
+            Event::EmptyVolume { claim, node } => self.line(&format!(
+                "warning: the data of the claim `{claim}` are gone; it has an empty volume on `{node}`"
+            )),
+            Event::RemoteVolume { claim, node } => self.line(&format!(
+                "the volume of the claim `{claim}` is on the machine of `{node}`; if it is gone, delete the claim and its pod"
+            )),
             Event::WebhooksSuspended { configuration } => self.line(&format!(
                 "  the webhooks of `{configuration}` are ignored until their server runs: they blocked the control plane"
             )),

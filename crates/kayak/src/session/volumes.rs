@@ -1,6 +1,6 @@
-//! Tells the user about volumes that a command deletes, or that a restore lacks.
+//! Tells the user about volumes that a command deletes.
 
-use kayak_engine::cluster::{ClusterHandle, volumes};
+use kayak_engine::cluster::volumes;
 use kayak_engine::driver::{Driver, NodeId, WrittenPath};
 use kayak_engine::host::size_on_disk;
 
@@ -51,23 +51,6 @@ async fn print_node(driver: &dyn Driver, node: &NodeId) -> Result<(), CommandErr
         }
         // Pods choose the names, which may contain control characters.
         output::note(&format!("  {} ({})", path.as_str().escape_debug(), megabytes(bytes)));
-    }
-    Ok(())
-}
-
-/// Gives claims that came back without their data an empty volume: their pods would never start.
-pub async fn create_missing(cluster: &ClusterHandle) -> Result<(), CommandError> {
-    for volume in volumes::claimed(cluster.client()).await? {
-        let (claim, node) = (&volume.claim, &volume.node);
-        if cluster.assets.cluster.nodes.iter().all(|own| own.name != *node) {
-            output::note(&format!(
-                "the volume of the claim `{claim}` is on the machine of `{node}`; if it is gone, delete the claim and its pod"
-            ));
-        } else if volume.create_if_missing(cluster).await? {
-            output::note(&format!(
-                "warning: the data of the claim `{claim}` are gone; it has an empty volume on `{node}`"
-            ));
-        }
     }
     Ok(())
 }

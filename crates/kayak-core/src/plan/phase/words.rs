@@ -20,6 +20,7 @@ impl PhaseId {
             Self::Restart => "change a node",
             Self::PassOn => "pass the settings on to machines that joined",
             Self::Verify => "verify network and DNS",
+            Self::Volumes => "give restored claims their volumes",
             Self::Remove => "remove what is no longer in the configuration",
         }
     }
@@ -78,6 +79,9 @@ impl PhaseId {
                 "Agents of other machines follow the settings in a ConfigMap. They get only settings that work here."
             }
             Self::Verify => "A cluster is usable when its nodes are Ready and pods find Services by name.",
+            Self::Volumes => {
+                "After a restore, a claim may name a node or a directory that does not exist any more."
+            }
             Self::Remove => {
                 "kayak deletes only what it created, what is no longer in the configuration, and what you named."
             }
@@ -127,6 +131,7 @@ impl PhaseId {
                 "kubectl wait --for=condition=Ready node --all",
                 "kubectl -n kube-system rollout status deployment/coredns",
             ],
+            Self::Volumes => &["kubectl replace --force -f VOLUME.yaml", "mkdir /var/volumes/VOLUME"],
             Self::Remove => &[
                 "kubectl drain NODE --ignore-daemonsets",
                 "etcdctl member remove ID",

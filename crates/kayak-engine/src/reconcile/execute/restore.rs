@@ -1,13 +1,38 @@
-//! Cleans up after a restore that could not copy its data into the nodes.
+//! The steps of a restore that concern volumes, and the cleanup after one that could not copy its data into the nodes.
 
+use futures::StreamExt as _;
+use kayak_core::backup::NOT_RESTORED;
 use kayak_core::base::chain::chain;
 use kayak_core::base::paths::{ETCD_ORDER_FILE, ETCD_SNAPSHOT_FILE};
 use kayak_core::plan::{Phase, Step};
 
-use super::{Executor, given_volumes};
+use super::{ExecuteError, Executor, given_volumes};
+use crate::cluster::volumes::{self, Claimed};
 use crate::driver::FileContent;
+use crate::event::Event;
 
 impl Executor<'_> {
+    pub(super) async fn check_volumes(&self, node: &str) -> Result<(), ExecuteError> {
+        let trouble = match Box::pin(self.cluster.agent(node)).next().await {
+            Some(Ok(status)) => status.troubles.iter().find(|it| it.starts_with(NOT_RESTORED)).cloned(),
+            Some(Err(reason)) => Some(reason),
+            None => Some("its agent does not answer".into()),
+        };
+        trouble.map_or(Ok(()), |trouble| Err(ExecuteError::NoVolumes { node: node.into(), trouble }))
+    }
+
+    pub(super) async fn create_volumes(&self) -> Result<(), ExecuteError> {
+        for volume in volumes::list(self.cluster.client()).await?.iter().filter_map(Claimed::of) {
+            let (claim, node) = (volume.claim.clone(), volume.node.clone());
+            if self.node(&node).is_err() {
+                (self.report)(Event::RemoteVolume { claim, node });
+            } else if volume.create_if_missing(self.cluster).await? {
+                (self.report)(Event::EmptyVolume { claim, node });
+            }
+        }
+        Ok(())
+    }
+
     /// Empties the files that a restore has copied, and starts the nodes that it has stopped. No member has an order yet,
     /// so all continue with their data.
     pub(super) async fn abandon_restore(&self, phase: &Phase) {

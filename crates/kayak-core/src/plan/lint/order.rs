@@ -1,0 +1,32 @@
+//! Rules about the order of steps that replace data: what an interruption between any two must not leave.
+
+use super::Violation;
+use crate::plan::{Observed, Plan, Step};
+
+pub(super) fn check(plan: &Plan, seen: &Observed) -> Vec<Violation> {
+    let (steps, mut found) = (plan.steps().collect::<Vec<_>>(), Vec::new());
+    for (at, &step) in steps.iter().enumerate() {
+        let before = &steps[..at];
+        if let Step::Order { node, .. } | Step::GiveVolumes { node, .. } = step {
+            let is_down = seen.nodes.contains_key(node) && seen.is_down(node);
+            if !is_down && !before.contains(&&Step::StopNode(node.clone())) {
+                found.push(Violation::OrdersRunning { node: node.clone() });
+            }
+        }
+        let missing = steps.iter().filter_map(|other| needed(step, other)).find(|it| !before.contains(&it));
+        found.extend(missing.map(|it| Violation::TooEarly { step: step.to_string(), needs: it.to_string() }));
+    }
+    found
+}
+
+/// Returns what has to precede `step` in a plan that has the `other` step.
+fn needed(step: &Step, other: &Step) -> Option<Step> {
+    match (step, other) {
+        // A copy may not fit on the disk, and no order can be taken back.
+        (Step::Order { .. }, Step::GiveEtcdData { .. } | Step::GiveVolumes { .. })
+        | (Step::CreateVolumes, Step::MoveVolumes { .. }) => Some(other.clone()),
+        // An empty volume must not take the place of one that the backup has.
+        (Step::CreateVolumes, Step::GiveVolumes { node, .. }) => Some(Step::CheckVolumes(node.clone())),
+        _ => None,
+    }
+}
