@@ -241,7 +241,7 @@ pub(crate) fn agent_id(node: &Node) -> String {
 }
 
 /// The id of an etcd member's certificate, for clients (`server`) or other members (`peer`).
-pub(crate) fn etcd_member_id(node: &Node, what: &str) -> String {
+pub fn etcd_member_id(node: &Node, what: &str) -> String {
     format!("{}-etcd-{what}", node.name)
 }
 

@@ -6,6 +6,7 @@ pub mod join;
 pub mod reboot;
 pub mod recover;
 pub mod restore;
+pub mod resume;
 pub mod sandbox;
 pub mod upgrade;
 
@@ -19,6 +20,7 @@ use crate::cluster::ClusterHandle;
 use crate::driver::DriverError;
 use crate::reconcile::{ReconcileError, observe};
 use crate::store::asset_dir::AssetDirError;
+use crate::store::keystore::KeyError;
 
 /// Why an operation is refused, or fails outside of its plans.
 #[derive(Debug, thiserror::Error)]
@@ -29,6 +31,8 @@ pub enum OperationError {
     Driver(#[from] DriverError),
     #[error(transparent)]
     Assets(#[from] AssetDirError),
+    #[error(transparent)]
+    Key(#[from] KeyError),
     #[error(transparent)]
     Plan(#[from] ReconcileError),
     #[error(transparent)]
@@ -49,6 +53,10 @@ pub enum OperationError {
     OtherCluster { directory: Utf8PathBuf, difference: String },
     #[error("the promoted controllers would keep their data: {}", .0.join(", "))]
     KeepData(Vec<String>),
+    #[error("`{node}` is not among the controllers: {}", .known.join(", "))]
+    NoPeer { node: String, known: Vec<String> },
+    #[error("the manifest of etcd on `{0}` is damaged")]
+    NoManifest(String),
 }
 
 /// Observes the nodes for a plan that needs the API.

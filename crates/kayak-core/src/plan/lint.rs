@@ -236,6 +236,7 @@ pub fn lint(plan: &Plan, seen: &Observed) -> Vec<Violation> {
         holding.extend(phase.gate.iter().cloned());
         quorum.pass(&phase.gate);
     }
+    stopped.retain(|node| !plan.skipped.contains(&Skipped::NodeStaysStopped((*node).to_owned())));
     found.extend(stopped.into_iter().map(|node| Violation::NodeStaysStopped { node: node.to_owned() }));
     placed.retain(|node| !plan.skipped.contains(&Skipped::TemporaryStays((*node).to_owned())));
     found.extend(placed.into_iter().map(|node| Violation::TemporaryStays { node: node.to_owned() }));

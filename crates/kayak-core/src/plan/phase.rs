@@ -342,6 +342,8 @@ pub enum Skipped {
     DeadNode(String),
     /// The temporary control plane is kept on this node.
     TemporaryStays(String),
+    /// The next plan starts this node.
+    NodeStaysStopped(String),
     /// The configuration has labels or taints for a node of another machine that the API is not known to have.
     NotJoined(String),
 }
@@ -358,6 +360,7 @@ impl fmt::Display for Skipped {
                 "does not wait for pods on node `{node}`, which does not run and is no longer in the configuration \
                  (`--remove node/{node}` removes it)"
             ),
+            Self::NodeStaysStopped(node) => write!(f, "does not start `{node}` again"),
             Self::NotJoined(node) => {
                 write!(f, "does not label or taint `{node}`: run `kayak up` again when it has joined and the API answers")
             }

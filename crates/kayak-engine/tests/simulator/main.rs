@@ -16,6 +16,7 @@ mod objects;
 mod reboot;
 mod recovery;
 mod restore;
+mod resume;
 mod seeds;
 mod settings;
 #[path = "../../../kayak-core/tests/common/settings.rs"]

@@ -1,18 +1,17 @@
 use std::net::IpAddr;
 use std::process::ExitCode;
 
-use futures::future::try_join_all;
 use kayak_core::base::names::CONTROLLERS_CONFIG_MAP;
-use kayak_core::base::paths::{ACTING_FILE, INVITATION_FILE, KUBELET_PKI};
+use kayak_core::base::paths::{ACTING_FILE, KUBELET_PKI};
 use kayak_core::base::ports::API_PORT;
-use kayak_core::cluster::{Cluster, Moved};
+use kayak_core::cluster::Cluster;
 use kayak_core::join::node_name;
-use kayak_core::plan::{ContainerState, Named};
+use kayak_core::plan::Named;
 use kayak_core::render::assets::{Assets, Content};
-use kayak_core::render::invitation::Invitation;
-use kayak_engine::cluster::members;
-use kayak_engine::driver::{NodeId, reachable_nodes};
+use kayak_engine::cluster::ClusterHandle;
+use kayak_engine::driver::NodeId;
 use kayak_engine::operations::join::ca_hash;
+use kayak_engine::operations::resume;
 use kayak_engine::store::keystore;
 use time::OffsetDateTime;
 
@@ -21,7 +20,7 @@ use crate::context::configuration::{Configuration, Rendering};
 use crate::context::joined::JoinedController;
 use crate::context::{Context, block_on, images};
 use crate::error::CommandError;
-use crate::session::{Session, apply, bring_up_kept};
+use crate::session::{Session, apply, bring_up_kept, execute};
 
 /// Start a stopped cluster again, as it was last brought up; a running one is left alone
 ///
@@ -48,7 +47,7 @@ pub fn run(cx: &Context, args: &ResumeArgs) -> Result<ExitCode, CommandError> {
     let assets = block_on(cx.assets(&directory))?;
     let kept = &assets.cluster;
     if let Err(error) = cx.require_all_machines()
-        && start_reachable(cx, kept.name())?
+        && start_reachable(cx, &assets, &args.run)?
     {
         return Err(error.hint("the nodes of the other machines were started"));
     }
@@ -57,8 +56,10 @@ pub fn run(cx: &Context, args: &ResumeArgs) -> Result<ExitCode, CommandError> {
     let has_moved = kept.at_current_addresses(&facts).is_ok_and(|now| now.nodes != kept.nodes);
     match JoinedController::find(cx, kept.name())? {
         Some(controller) if has_moved || !args.peers.is_empty() => {
-            let cluster =
-                block_on(as_known_to(cx, &controller.id, &kept.at_current_addresses(&facts)?, &args.peers))?;
+            let (driver, moved) = (cx.driver(), kept.at_current_addresses(&facts)?);
+            let cluster = block_on(async {
+                Ok(resume::as_known_to(&*driver, &controller.id, &moved, &args.peers).await?)
+            })?;
             return move_controller(cx, &controller, &assets, &cluster, &args.run).map_err(|error| {
                 error.hint("if the other controllers have new addresses too, name one: `kayak resume --peer NODE=ADDRESS`")
             });
@@ -97,30 +98,6 @@ fn has_images_of_this_kayak(cluster: &Cluster) -> bool {
     own.is_ok_and(|own| cluster.images.has_tags_of(&own.used_by(&cluster.config)))
 }
 
-/// Returns the cluster with the settings and controllers that its node knew last, and with the new addresses of `peers`.
-async fn as_known_to(
-    cx: &Context,
-    node: &NodeId,
-    kept: &Cluster,
-    peers: &[(String, IpAddr)],
-) -> Result<Cluster, CommandError> {
-    let driver = cx.driver();
-    let known = members::known_to(driver.as_ref(), node).await?;
-    let cluster = match driver.get(node, INVITATION_FILE.into()).await? {
-        Some(json) => serde_json::from_slice::<Invitation>(&json)?.update_with_etcd(kept),
-        None => kept.clone(),
-    };
-    let of = |(node, to): &(String, IpAddr)| {
-        let from = *known.get(node).ok_or_else(|| {
-            let known = known.keys().cloned().collect::<Vec<_>>().join(", ");
-            CommandError::usage(format!("`{node}` is not among the controllers: {known}"))
-                .hint("nothing was changed")
-        })?;
-        Ok(Moved { node: node.clone(), from, to: *to })
-    };
-    Ok(cluster.with_moved(peers.iter().map(of).collect::<Result<_, CommandError>>()?))
-}
-
 /// Restarts a controller that joined with other addresses. Its agent then gives them to the cluster.
 fn move_controller(
     cx: &Context,
@@ -131,23 +108,20 @@ fn move_controller(
 ) -> Result<ExitCode, CommandError> {
     let session = Session::begin(cx, cluster, args)?;
     let assets = controller.render_moved(cx, kept, cluster)?;
-    let files = controller.member_files(cx, &assets)?;
+    let keys = controller.keys_for(&assets.cluster)?;
     block_on(async {
-        cx.driver().stop(&controller.id).await?;
-        Ok(cx.driver().put(&controller.id, &files).await?)
+        let moved = ClusterHandle::new(assets.clone(), cx.driver()).await?;
+        execute(cx, &moved, args, async |it| resume::move_member(it, &keys).await).await
     })?;
     session.bring_up(Rendering::kept(assets)?, &Named::keeping_programs(), None)
 }
 
-/// Starts nodes from their disks, as their machines do at boot: no plan can be made without all machines. Returns whether any
-/// was stopped.
-fn start_reachable(cx: &Context, cluster: &str) -> Result<bool, CommandError> {
-    let (_lock, driver) = (cx.lock(cluster)?, cx.driver());
+/// No plan of `up` can be made without all machines. Returns whether any node was stopped.
+fn start_reachable(cx: &Context, assets: &Assets, args: &RunArgs) -> Result<bool, CommandError> {
+    let _lock = cx.lock(assets.cluster.name())?;
     block_on(async {
-        let mut nodes = reachable_nodes(driver.as_ref(), cluster).await?;
-        nodes.retain(|(_, state)| *state == ContainerState::Stopped);
-        try_join_all(nodes.iter().map(|(node, _)| driver.start(node))).await?;
-        Ok(!nodes.is_empty())
+        execute(cx, &ClusterHandle::new(assets.clone(), cx.driver()).await?, args, resume::start_reachable)
+            .await
     })
 }
 

@@ -5,15 +5,13 @@ use std::os::unix::fs::DirBuilderExt as _;
 
 use camino::Utf8PathBuf;
 use kayak_core::base::format;
-use kayak_core::base::names::ETCD;
-use kayak_core::base::paths::{MANIFEST_DIR, SECRETS_DIR};
-use kayak_core::base::ports::{ETCD_CLIENT_PORT, ETCD_PEER_PORT};
+use kayak_core::base::paths::SECRETS_DIR;
 use kayak_core::cluster::Cluster;
 use kayak_core::pki::{Authority, KeyStore, Pair, Secret, root_file_names};
 use kayak_core::render::assets::{Assets, Content};
 use kayak_core::render::invitation::ClusterCopy;
 use kayak_core::render::shared_secrets::{NAMES, PKI};
-use kayak_engine::driver::{FileContent, NodeFile, NodeId};
+use kayak_engine::driver::NodeId;
 use kayak_engine::store::{asset_dir, keystore};
 use time::OffsetDateTime;
 
@@ -108,33 +106,11 @@ impl JoinedController {
         Ok(assets)
     }
 
-    /// Returns the certificates and the manifest of the node's etcd member, for `assets` with other addresses. The agent
-    /// would request them from the API, which may need this member.
-    pub fn member_files(&self, cx: &Context, assets: &Assets) -> Result<Vec<NodeFile>, CommandError> {
-        let mut keys = self.keys.clone();
-        let cluster = self.copy.on(&assets.cluster, assets.cluster.images.clone())?;
+    /// Returns the cluster's keys, with certificates for the addresses in `moved`.
+    pub fn keys_for(&self, moved: &Cluster) -> Result<KeyStore, CommandError> {
+        let (mut keys, cluster) = (self.keys.clone(), self.copy.on(moved, moved.images.clone())?);
         keystore::ensure(&mut keys, &cluster, &BTreeMap::new(), OffsetDateTime::now_utc())?;
-        let file =
-            |path: String, text: &str| NodeFile { path: path.into(), content: FileContent::private(text) };
-        let mut files = Vec::new();
-        for purpose in ["server", "peer"] {
-            let pair = keys.pair(&format!("{}-etcd-{purpose}", self.id.name))?;
-            files.push(file(format!("{SECRETS_DIR}/{ETCD}/{purpose}.crt"), &pair.certificate));
-            files.push(file(format!("{SECRETS_DIR}/{ETCD}/{purpose}.key"), pair.key.expose()));
-        }
-        // Other changes of the manifest are left to the agent, which waits for its turn.
-        let path = format!("{MANIFEST_DIR}/{ETCD}.yaml");
-        if let Some(manifest) = cx.local_driver().get_file(&self.id, path.as_str().into())? {
-            let mut manifest = String::from_utf8(manifest)?;
-            for (old, new) in self.cluster.nodes.iter().zip(&cluster.nodes) {
-                for port in [ETCD_CLIENT_PORT, ETCD_PEER_PORT] {
-                    manifest =
-                        manifest.replace(&format!("//{}", old.at(port)), &format!("//{}", new.at(port)));
-                }
-            }
-            files.push(file(path, &manifest));
-        }
-        Ok(files)
+        Ok(keys)
     }
 }
 

@@ -9,6 +9,7 @@ pub fn advice(error: &OperationError) -> (Kind, Vec<String>) {
         OperationError::File(error) => return advise(error),
         OperationError::Driver(error) => return advise(error),
         OperationError::Assets(error) => return advise(error),
+        OperationError::Key(error) => return advise(error),
         OperationError::Plan(error) => return advise(error),
         OperationError::NotLost(error) => return advise(error),
         OperationError::NoApi(_) => (Kind::Failed, "run `kayak recover` first".into()),
@@ -32,6 +33,11 @@ pub fn advice(error: &OperationError) -> (Kind, Vec<String>) {
         OperationError::KeepData(_) => {
             (Kind::Usage, "start all machines, or give up the lost ones with `kayak recover --lost`".into())
         }
+        OperationError::NoPeer { .. } => (Kind::Usage, "name one of them".into()),
+        OperationError::NoManifest(_) => (
+            Kind::Failed,
+            "remove the node with `kayak node remove` on another controller, and join again".into(),
+        ),
     };
     (kind, vec![format!("{hint}; nothing was changed")])
 }

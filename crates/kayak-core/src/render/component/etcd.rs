@@ -12,7 +12,7 @@ use crate::base::names::{ETCD, INPUTS};
 use crate::base::paths::{ETCD_DATA_DIR, ETCD_MEMBERS_DIR, secret_dir};
 use crate::base::ports::{ETCD_CLIENT_PORT, ETCD_HEALTH_PORT, ETCD_PEER_PORT};
 use crate::cluster::{Cluster, Node};
-use crate::object::Object;
+use crate::object::{Object, to_yaml};
 use crate::pki::{Authority, KeyStore, MissingKey, etcd_member_id};
 
 /// The limit of learners. Another new member has to wait.
@@ -70,22 +70,45 @@ pub fn is_mirror_of(pod: &Value, manifest: &[u8]) -> bool {
     Object::parse_all(&String::from_utf8_lossy(manifest)).is_ok_and(|objects| objects.iter().any(is_same))
 }
 
+/// The flags with the node's address.
+fn listeners(node: &Node) -> [(&'static str, String); 2] {
+    [
+        (
+            "listen-client-urls",
+            format!("https://127.0.0.1:{ETCD_CLIENT_PORT},https://{}", node.at(ETCD_CLIENT_PORT)),
+        ),
+        ("listen-peer-urls", format!("https://{}", node.at(ETCD_PEER_PORT))),
+    ]
+}
+
+/// Returns a member's manifest for another address of its node, with all other settings as they are. `None` if it is no
+/// member's manifest.
+pub fn at_address(manifest: &str, node: &Node) -> Option<String> {
+    let mut pod = Object::parse_all(manifest).ok()?.first()?.value().clone();
+    let arguments = pod.pointer_mut("/spec/containers/0/args")?.as_array_mut()?;
+    for (flag, urls) in listeners(node) {
+        let prefix = format!("--{flag}=");
+        let argument =
+            arguments.iter_mut().find(|it| it.as_str().is_some_and(|it| it.starts_with(&prefix)))?;
+        *argument = (prefix + &urls).into();
+    }
+    Some(to_yaml(&pod))
+}
+
 pub fn component(cluster: &Cluster, node: &Node, keys: &KeyStore) -> Result<Component, MissingKey> {
     let dir = secret_dir(ETCD);
     let file = |name: &str| format!("{dir}/{name}");
+    let [clients, peers] = listeners(node);
     let command = flags(
         ETCD,
         &[
             ("name", &node.name),
             ("data-dir", ETCD_DATA_DIR),
-            (
-                "listen-client-urls",
-                &format!("https://127.0.0.1:{ETCD_CLIENT_PORT},https://{}", node.at(ETCD_CLIENT_PORT)),
-            ),
+            (clients.0, &clients.1),
             // The agent listens in the member's place while that restarts.
             ("socket-reuse-port", "true"),
             ("advertise-client-urls", &format!("https://{}:{ETCD_CLIENT_PORT}", node.name)),
-            ("listen-peer-urls", &format!("https://{}", node.at(ETCD_PEER_PORT))),
+            (peers.0, &peers.1),
             // Health for the kubelet, which has no client certificate, and metrics.
             ("listen-metrics-urls", &format!("http://127.0.0.1:{ETCD_HEALTH_PORT}")),
             // `kayak member` adds the cluster's members and its state.
@@ -137,4 +160,23 @@ pub fn component(cluster: &Cluster, node: &Node, keys: &KeyStore) -> Result<Comp
         memory: 100,
         ..Component::new(ETCD, &cluster.images.etcd, Workload::StaticPod, command)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::tests::resolve;
+    use crate::render::promotion::member_manifest;
+
+    #[test]
+    fn moved_member_listens_at_the_new_address_and_keeps_its_other_settings() {
+        let cluster = resolve("components: { etcd: { extraArgs: { max-wals: 3 } } }").unwrap();
+        let node = &cluster.nodes[0];
+        let moved = Node { address: "fd00::7".parse().unwrap(), ..node.clone() };
+        let pod = |manifest: &str| Object::parse_all(manifest).unwrap()[0].value()["spec"].clone();
+        let [before, rendered] = [node, &moved].map(|node| member_manifest(&cluster, node).unwrap());
+        assert_eq!(pod(&at_address(&before, &moved).unwrap()), pod(&rendered));
+        assert_eq!(at_address(&before, node), Some(before));
+        assert_eq!(at_address("{", node), None);
+    }
 }
