@@ -7,6 +7,7 @@ pub mod reboot;
 pub mod recover;
 pub mod restore;
 pub mod resume;
+pub mod rotate;
 pub mod sandbox;
 pub mod upgrade;
 
@@ -18,6 +19,7 @@ use kayak_core::plan::{Check, NotLost, Observed};
 
 use crate::cluster::ClusterHandle;
 use crate::driver::DriverError;
+use crate::reconcile::remote::RemoteError;
 use crate::reconcile::{ReconcileError, observe};
 use crate::store::asset_dir::AssetDirError;
 use crate::store::keystore::KeyError;
@@ -33,6 +35,8 @@ pub enum OperationError {
     Assets(#[from] AssetDirError),
     #[error(transparent)]
     Key(#[from] KeyError),
+    #[error(transparent)]
+    Remote(#[from] RemoteError),
     #[error(transparent)]
     Plan(#[from] ReconcileError),
     #[error(transparent)]
@@ -57,6 +61,14 @@ pub enum OperationError {
     NoPeer { node: String, known: Vec<String> },
     #[error("the manifest of etcd on `{0}` is damaged")]
     NoManifest(String),
+    #[error("the configuration names files of your own CAs, which kayak cannot replace")]
+    OwnCas,
+    #[error("controllers that a label has promoted cannot replace their CAs: {}", .nodes.join(", "))]
+    Promoted { nodes: Vec<String>, label: String },
+    #[error("clients still need {minutes} minutes before the next step")]
+    TooSoon { minutes: i64 },
+    #[error("nodes of other machines have not followed the step before: {}", .0.join(", "))]
+    NotFollowed(Vec<String>),
 }
 
 /// Observes the nodes for a plan that needs the API.

@@ -119,8 +119,8 @@ pub async fn reconcile(
     report_exceptions(&decision, named, report);
     let needs_bundle = provide_images(cluster, &decision, options, report).await?;
     let executor = Executor { cluster, directory, report, timeout, stop_mode };
-    let (assets, others): (Vec<_>, Vec<_>) =
-        decision.plan.phases.iter().partition(|it| it.id == PhaseId::Assets);
+    let phases = &decision.plan.phases;
+    let (assets, others) = phases.split_at(phases.iter().take_while(|it| it.id == PhaseId::Assets).count());
     for phase in assets {
         executor.phase(phase).await?;
     }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::observed::Observed;
 use crate::cluster::Cluster;
 use crate::object::ObjectId;
+use crate::pki::RotationStep;
 
 #[derive(Debug, Clone, Copy)]
 pub struct Desired<'a> {
@@ -31,6 +32,9 @@ pub struct Named {
     pub keep_programs: bool,
     #[serde(skip)]
     pub reboot: Option<Reboot>,
+    /// The step of a rotation that the keys of the desired assets have made.
+    #[serde(skip)]
+    pub rotation: Option<RotationStep>,
 }
 
 /// A node that restarts although its settings are the same.

@@ -192,6 +192,7 @@ pub fn lint(plan: &Plan, seen: &Observed) -> Vec<Violation> {
                 | Step::Demote(_)
                 | Step::MoveVolumes { .. }
                 | Step::CreateVolumes
+                | Step::EncryptSecrets
                     if !api_seen && !holding.contains(&Check::ApiServes) =>
                 {
                     found.push(Violation::AppliesWithoutApi);
@@ -213,6 +214,8 @@ pub fn lint(plan: &Plan, seen: &Observed) -> Vec<Violation> {
                 Step::Apply(_)
                 | Step::Revert(_)
                 | Step::WriteAssets { .. }
+                | Step::RecordRotation { .. }
+                | Step::EncryptSecrets
                 | Step::LoadImages { .. }
                 | Step::PrepareNetwork
                 | Step::CreateNode(_)

@@ -12,6 +12,7 @@ use super::check::Check;
 use super::observed::Observed;
 use crate::cluster::Node;
 use crate::object::ObjectId;
+use crate::pki::RotationStep;
 use crate::render::component::etcd::Order;
 
 /// The phases of `kayak up`, in order.
@@ -80,6 +81,13 @@ pub enum Step {
         /// Paths below the asset directory.
         paths: Vec<String>,
     },
+    /// Record that a step of a rotation begins, or that the cluster has followed it.
+    RecordRotation {
+        step: RotationStep,
+        is_done: bool,
+    },
+    /// Write all Secrets again, so that only the newest key encrypts them.
+    EncryptSecrets,
     /// Load images of the bundle into a running node.
     LoadImages {
         node: String,
@@ -192,6 +200,8 @@ impl Step {
             | Self::Demote(_)
             | Self::ForgetNode(_)
             | Self::WriteAssets { .. }
+            | Self::RecordRotation { .. }
+            | Self::EncryptSecrets
             | Self::PrepareNetwork
             | Self::PlaceTemporary(_)
             | Self::Apply(_)
@@ -212,6 +222,9 @@ impl fmt::Display for Step {
                 write!(f, "write {}", list(paths, "assets"))
             }
             Self::WriteAssets { issue, .. } => write!(f, "issue {}", list(issue, "keys and certificates")),
+            Self::RecordRotation { is_done: false, .. } => f.write_str("record that keys are being replaced"),
+            Self::RecordRotation { is_done: true, .. } => f.write_str("record that the cluster has the keys"),
+            Self::EncryptSecrets => f.write_str("encrypt all Secrets with the new key"),
             Self::LoadImages { node, images } => {
                 let names: Vec<_> = images.iter().map(|image| short_name(image)).collect();
                 write!(f, "load {} into `{node}`", list(&names, "images"))

@@ -15,6 +15,7 @@ use crate::base::names::{
 };
 use crate::cluster::{Cluster, Node};
 use crate::object::ObjectId;
+use crate::pki::RotationStep;
 
 const CONTROL_PLANE: [&str; 3] = [KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_SCHEDULER];
 
@@ -59,6 +60,7 @@ pub fn plan(desired: &Desired<'_>, seen: &Observed) -> Plan {
     phases.push(Phase { id: PhaseId::PassOn, steps, gate: Vec::new() });
     let verify = verify(desired, seen, &phases);
     phases.extend([remove, verify, remove::prune(seen), recover::bind_volumes(desired)]);
+    rotate(desired, &mut phases);
     phases.retain(|phase| !recover::stays(desired) || phase.id <= PhaseId::Temporary);
     // Such a recovery replaces everything that was observed.
     let held = if recover::etcd(desired).is_some() { &BTreeSet::new() } else { &seen.holding };
@@ -124,6 +126,17 @@ fn assets(seen: &Observed) -> Phase {
     let is_current = issue.is_empty() && paths.is_empty();
     let steps = if is_current { Vec::new() } else { vec![Step::WriteAssets { issue, paths }] };
     Phase { id: PhaseId::Assets, steps, gate: Vec::new() }
+}
+
+/// Records the step of a rotation before the first key is written, and when the cluster has followed it.
+fn rotate(desired: &Desired<'_>, phases: &mut Vec<Phase>) {
+    let Some(step) = desired.named.rotation else { return };
+    let phase = |steps, gate| Phase { id: PhaseId::Assets, steps, gate };
+    let drops = step == RotationStep::Drop;
+    let begin = [Step::RecordRotation { step, is_done: false }].into_iter();
+    phases[0].steps.splice(..0, begin.chain(drops.then_some(Step::EncryptSecrets)));
+    phases.insert(0, phase(Vec::new(), drops.then_some(Check::ApiServes).into_iter().collect()));
+    phases.push(phase(vec![Step::RecordRotation { step, is_done: true }], Vec::new()));
 }
 
 /// Nodes that are about to restart get them too: the workloads are applied before.

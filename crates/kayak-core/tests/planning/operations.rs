@@ -1,5 +1,6 @@
 //! Plans of the operations besides `up` and `recover`.
 
+use kayak_core::pki::RotationStep;
 use kayak_core::plan::{Check, ContainerState, PhaseId, Plan, Reboot, Recover, Step, Violation, lint};
 
 use crate::fleet::{Fleet, steps};
@@ -73,4 +74,20 @@ fn demotion_needs_an_api_and_leaves_a_majority() {
     fleet.node("controller-0").container = ContainerState::Stopped;
     assert!(matches!(lint(&plan, &fleet.seen)[..], [Violation::LosesQuorum { .. }]));
     assert_eq!(lint(&plan, &Fleet::absent("").seen), [Violation::AppliesWithoutApi]);
+}
+
+#[test]
+fn lint_finds_each_violation_of_a_rotation() {
+    let mut fleet = Fleet::healthy("");
+    fleet.seen.assets.stale = vec!["tls/encryption.key".into()];
+    fleet.named.rotation = Some(RotationStep::Drop);
+    let found = |plan: Plan| lint(&plan, &fleet.seen).iter().map(ToString::to_string).collect::<String>();
+    let not_encrypted = without(fleet.plan(), |step| *step == Step::EncryptSecrets);
+    assert!(found(not_encrypted).ends_with("first has to encrypt all Secrets with the new key"));
+    let mut reversed = fleet.plan();
+    reversed.phases[0].steps.rotate_left(1);
+    assert!(found(reversed).ends_with("first has to record that keys are being replaced"));
+    let mut early = fleet.plan();
+    early.phases.reverse();
+    assert!(found(early).starts_with("would record that the cluster has the keys"));
 }

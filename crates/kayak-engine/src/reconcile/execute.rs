@@ -34,6 +34,7 @@ use crate::reconcile::drain::{self, DrainError};
 use crate::reconcile::remote::{self, RemoteError};
 use crate::reconcile::shutdown;
 use crate::store::asset_dir::{self, AssetDirError};
+use crate::store::keystore;
 
 /// How many nodes are created or started at the same time: each needs the disk and a processor for a moment.
 const PARALLEL: usize = 4;
@@ -135,6 +136,11 @@ impl Executor<'_> {
         let (cluster, driver) = (self.cluster, &self.cluster.driver);
         match step {
             Step::WriteAssets { .. } => asset_dir::write(self.directory, &cluster.assets)?,
+            &Step::RecordRotation { step, is_done } => {
+                keystore::record_rotation(self.directory, step, is_done).map_err(AssetDirError::Io)?;
+                driver.distribute(self.directory, false, self.report).await?;
+            }
+            Step::EncryptSecrets => keystore::encrypt_again(cluster.client()).await?,
             Step::LoadImages { node, .. } => driver.load_images(&cluster.node_id(node)).await?,
             Step::PrepareNetwork => driver.prepare(&cluster.cluster_spec()).await?,
             Step::CreateNode(name) => {

@@ -90,7 +90,7 @@ pub async fn is_alive(client: &kube::Client, node: &str) -> Result<bool, RemoteE
 }
 
 /// Lists the joined nodes that do not trust the cluster's present CA yet, for example because they are off.
-pub async fn not_following(cluster: &ClusterHandle, ca: &[u8]) -> Result<Vec<String>, RemoteError> {
+pub(crate) async fn not_following(cluster: &ClusterHandle, ca: &[u8]) -> Result<Vec<String>, RemoteError> {
     let nodes = Api::<Node>::all(cluster.client().clone()).list_metadata(&ListParams::default()).await;
     let digest = short_digest(ca);
     let mut joined = recorded(cluster).await?;

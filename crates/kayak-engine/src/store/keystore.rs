@@ -5,7 +5,8 @@ mod rotation;
 mod subject;
 
 pub use renewal::{RenewalError, renew, renew_in_node, renewable};
-pub use rotation::{encrypt_again, record_rotation, recorded_rotation, rotate};
+pub(crate) use rotation::record_rotation;
+pub use rotation::{encrypt_again, recorded_rotation, rotate};
 
 use std::collections::BTreeMap;
 

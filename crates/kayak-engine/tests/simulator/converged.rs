@@ -28,7 +28,8 @@ impl Machine {
         let (handle, plan) = self.plan(desired).await;
         assert!(plan.is_empty(), "{context}\nthe plan afterwards:\n{plan}");
         let assets = &handle.assets;
-        let names = differing(&assets.files, &self.assets());
+        let mut names = differing(&assets.files, &self.assets());
+        names.remove("rotation.json");
         assert!(names.is_empty(), "{context}\nassets that differ from the rendering: {names:?}");
         let edited = asset_dir::edited(&self.kept()).unwrap();
         assert!(edited.is_empty(), "{context}\ntaken for edits: {:?}", edited.keys());

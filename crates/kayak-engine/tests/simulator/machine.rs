@@ -137,6 +137,9 @@ impl Machine {
     /// Renders the assets with the kept keys and manual edits.
     pub(crate) fn render(&self, desired: &UpRequest) -> (Assets, BTreeMap<String, String>) {
         let (cluster, mut keys) = (cluster(desired), self.keys());
+        if let Some(step) = desired.named.rotation {
+            keystore::rotate(&mut keys, step, OffsetDateTime::now_utc()).unwrap();
+        }
         // The files in the configuration stand for a CA that the cluster does not know.
         if cluster.config.pki.etcd_ca.is_some() {
             keys.pairs.remove(Authority::Etcd.id());

@@ -17,6 +17,7 @@ mod reboot;
 mod recovery;
 mod restore;
 mod resume;
+mod rotation;
 mod seeds;
 mod settings;
 #[path = "../../../kayak-core/tests/common/settings.rs"]

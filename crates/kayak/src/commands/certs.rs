@@ -1,16 +1,15 @@
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 
-use kayak_core::pki::{Rotation, RotationStep};
+use kayak_core::pki::RotationStep;
 use kayak_core::plan::Named;
 use kayak_engine::health::status::{CertificateReport, certificates};
-use kayak_engine::reconcile::remote;
+use kayak_engine::operations::rotate;
 use kayak_engine::store::{asset_dir, keystore};
 use serde_json::json;
-use time::OffsetDateTime;
 
 use crate::args::{ConfigArgs, RunArgs};
-use crate::context::configuration::{Configuration, Rendering};
+use crate::context::configuration::Rendering;
 use crate::context::{Context, block_on};
 use crate::error::CommandError;
 use crate::output::{self, Output};
@@ -111,43 +110,16 @@ fn rotate(cx: &Context, name: &str, args: &RotateArgs) -> Result<ExitCode, Comma
     require_own(cx, name)?;
     cx.require_running(name)?;
     let configuration = block_on(ConfigArgs::default().load(cx))?;
-    require_rotatable(cx, name, &configuration)?;
     let directory = cx.dirs.assets(name);
+    let cluster = block_on(cx.open(name))?;
+    block_on(async { Ok(rotate::require_rotatable(&cluster, &configuration.config).await?) })?;
     let session = Session::begin(cx, &asset_dir::read(&directory)?.cluster, &args.run)?;
-    let converge = || {
-        let mut named = Named::default();
-        block_on(session.reconcile(block_on(configuration.render_kept(cx, &mut named))?, &named, None))
+    let reconcile = async |mut named: Named| {
+        session.reconcile(configuration.render_kept(cx, &mut named).await?, &named, None).await
     };
-    let (recorded, now) = (keystore::recorded_rotation(&directory)?, OffsetDateTime::now_utc());
-    let (step, pause) = Rotation::next(recorded, now.unix_timestamp());
-    if pause > 0 && !args.now {
-        return Err(CommandError::usage(format!(
-            "clients still need {} minutes before the next step",
-            pause / 60 + 1
-        ))
-        .hint("`--now` does not wait, and `--help` says what that costs; nothing was changed"));
-    }
-    let is_continued = recorded.is_some_and(|recorded| recorded.done.is_none());
-    // Each step needs a cluster that has followed the one before.
-    if !is_continued && !converge()? {
+    let Some(step) = block_on(rotate::next_step(&cluster, &directory, !args.now, reconcile))? else {
         return Ok(ExitCode::SUCCESS);
-    }
-    if !is_continued && step != RotationStep::Trust {
-        require_followed(cx, name)?;
-    }
-    keystore::record_rotation(&directory, Some(Rotation { step, done: None }))?;
-    if step == RotationStep::Drop {
-        block_on(async { Ok(keystore::encrypt_again(cx.open(name).await?.client()).await?) })?;
-    }
-    for write in keystore::rotate(&asset_dir::read_keys(&directory)?, step, now)? {
-        write.carry_out(&directory)?;
-    }
-    if !converge()? {
-        return Ok(ExitCode::SUCCESS);
-    }
-    let done = Rotation { step, done: Some(OffsetDateTime::now_utc().unix_timestamp()) };
-    keystore::record_rotation(&directory, step.next().map(|_| done))?;
-    cx.publish_assets(name)?;
+    };
     let (number, next) = result(step);
     output::result(cx.output, &json!({ "step": number, "of": 3 }), &format!("step {number} of 3: {next}"))?;
     Ok(ExitCode::SUCCESS)
@@ -168,42 +140,4 @@ fn result(step: RotationStep) -> (usize, &'static str) {
         ),
         RotationStep::Drop => (3, "certificates and tokens of the old keys are refused"),
     }
-}
-
-/// Refuses clusters with CAs or controllers that kayak cannot change from here.
-fn require_rotatable(cx: &Context, name: &str, configuration: &Configuration) -> Result<(), CommandError> {
-    let pki = &configuration.config.pki;
-    if [&pki.kubernetes_ca, &pki.etcd_ca, &pki.front_proxy_ca].into_iter().any(Option::is_some) {
-        return Err(CommandError::usage(
-            "the configuration names files of your own CAs, which kayak cannot replace",
-        )
-        .hint("nothing was changed"));
-    }
-    let label = &configuration.config.controller_label;
-    let controllers = block_on(async {
-        let cluster = cx.open(name).await?;
-        let mut controllers = remote::labelled(cluster.client(), label).await?;
-        controllers.retain(|node| !cluster.is_configured_controller(node));
-        Ok(controllers)
-    })?;
-    let Some(node) = controllers.first() else { return Ok(()) };
-    Err(CommandError::usage(format!(
-        "controllers that a label has promoted cannot replace their CAs: {}",
-        controllers.join(", ")
-    ))
-    .hint(format!("make them workers until the last step: `kayak kubectl label node {node} {}-`", label.name))
-    .hint("nothing was changed"))
-}
-
-/// Refuses the next step while nodes of other machines would be locked out by it.
-fn require_followed(cx: &Context, name: &str) -> Result<(), CommandError> {
-    let ca = fs_err::read(cx.dirs.assets(name).join("tls/ca.crt"))?;
-    let missing = block_on(async { Ok(remote::not_following(&cx.open(name).await?, &ca).await?) })?;
-    let Some(node) = missing.first() else { return Ok(()) };
-    let missing = missing.join(", ");
-    Err(CommandError::failed(format!("nodes of other machines have not followed the step before: {missing}"))
-        .hint("start them with `kayak resume` on their machines, and try again in a minute")
-        .hint(format!(
-            "or remove them, so that they join again later: `kayak node remove {node}`; nothing was changed"
-        )))
 }

@@ -225,7 +225,11 @@ impl Configuration {
             cluster = cluster.with_demoted(&demoted)?;
         }
         let images = before.as_ref().map(|before| &before.images);
-        let mut rendering = self.render_cluster(cx, cluster, asset_dir::read_keys(&kept)?, images)?;
+        let mut keys = asset_dir::read_keys(&kept)?;
+        if let Some(step) = named.rotation {
+            keystore::rotate(&mut keys, step, time::OffsetDateTime::now_utc())?;
+        }
+        let mut rendering = self.render_cluster(cx, cluster, keys, images)?;
         let edited: Edited = asset_dir::edited(&kept)?;
         let (reverted, edited): (Edited, Edited) =
             edited.into_iter().partition(|(path, _)| named.revert.contains(path));

@@ -89,14 +89,6 @@ impl Context {
         }
         Ok(command.status()?.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX).into())
     }
-
-    /// Gives a cluster's machines the changes of the asset directory that no run has distributed.
-    pub fn publish_assets(&self, cluster: &str) -> Result<(), CommandError> {
-        let Some(machines) = self.machines() else { return Ok(()) };
-        block_on(async {
-            machines.publish_assets(&self.dirs.assets(cluster)).await.map_err(CommandError::from_cause)
-        })
-    }
 }
 
 /// Starts what the machines need before they can be inspected, then runs `check`. If that fails, nothing new stays.

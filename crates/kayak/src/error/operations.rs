@@ -10,6 +10,7 @@ pub fn advice(error: &OperationError) -> (Kind, Vec<String>) {
         OperationError::Driver(error) => return advise(error),
         OperationError::Assets(error) => return advise(error),
         OperationError::Key(error) => return advise(error),
+        OperationError::Remote(error) => return advise(error),
         OperationError::Plan(error) => return advise(error),
         OperationError::NotLost(error) => return advise(error),
         OperationError::NoApi(_) => (Kind::Failed, "run `kayak recover` first".into()),
@@ -38,6 +39,25 @@ pub fn advice(error: &OperationError) -> (Kind, Vec<String>) {
             Kind::Failed,
             "remove the node with `kayak node remove` on another controller, and join again".into(),
         ),
+        OperationError::OwnCas => (Kind::Usage, "only CAs that kayak has issued can be replaced".into()),
+        OperationError::Promoted { nodes, label } => (
+            Kind::Usage,
+            format!(
+                "make them workers until the last step: `kayak kubectl label node {} {label}-`",
+                nodes.join(" ")
+            ),
+        ),
+        OperationError::TooSoon { .. } => {
+            (Kind::Usage, "`--now` does not wait, and `--help` says what that costs".into())
+        }
+        OperationError::NotFollowed(nodes) => {
+            let start = "start them with `kayak resume` on their machines, and try again in a minute";
+            let remove = format!(
+                "or remove them, so that they join again later: `kayak node remove {}`; nothing was changed",
+                nodes[0]
+            );
+            return (Kind::Failed, vec![start.into(), remove]);
+        }
     };
     (kind, vec![format!("{hint}; nothing was changed")])
 }

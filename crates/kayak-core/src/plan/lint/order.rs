@@ -1,6 +1,7 @@
-//! Rules about the order of steps that replace data: what an interruption between any two must not leave.
+//! Rules about the order of steps that replace data or keys: what an interruption between any two must not leave.
 
 use super::Violation;
+use crate::pki::RotationStep;
 use crate::plan::{Observed, Plan, Step};
 
 pub(super) fn check(plan: &Plan, seen: &Observed) -> Vec<Violation> {
@@ -27,6 +28,15 @@ fn needed(step: &Step, other: &Step) -> Option<Step> {
         | (Step::CreateVolumes, Step::MoveVolumes { .. }) => Some(other.clone()),
         // An empty volume must not take the place of one that the backup has.
         (Step::CreateVolumes, Step::GiveVolumes { node, .. }) => Some(Step::CheckVolumes(node.clone())),
+        // Without the old key, Secrets that it has encrypted are lost.
+        (Step::WriteAssets { .. }, Step::RecordRotation { step: RotationStep::Drop, is_done: true }) => {
+            Some(Step::EncryptSecrets)
+        }
+        // Otherwise the next run would begin the next step, or none.
+        (Step::WriteAssets { .. }, &Step::RecordRotation { step, .. }) => {
+            Some(Step::RecordRotation { step, is_done: false })
+        }
+        (Step::RecordRotation { is_done: true, .. }, _) if step != other => Some(other.clone()),
         _ => None,
     }
 }

@@ -101,7 +101,7 @@ impl Machines {
     }
 
     /// Gives the machines a new revision if the files of an asset directory have changed, or the placement.
-    pub async fn publish_assets(&self, directory: &Utf8Path) -> Result<(), Cause> {
+    pub(super) async fn publish_assets(&self, directory: &Utf8Path) -> Result<(), Cause> {
         self.publish(|record| record.with_assets(directory)).await
     }
 

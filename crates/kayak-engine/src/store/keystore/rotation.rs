@@ -8,8 +8,9 @@ use base64::Engine as _;
 use camino::Utf8Path;
 use fs_err as fs;
 use k8s_openapi::api::core::v1;
-use kayak_core::pki::{Authority, KeyStore, NEXT, Pair, Rotation, RotationStep, SERVICE_ACCOUNT, pem_blocks};
-use kayak_core::render::assets::Content;
+use kayak_core::pki::{
+    Authority, KeyStore, NEXT, Pair, Rotation, RotationStep, SERVICE_ACCOUNT, Secret, pem_blocks,
+};
 use kube::api::{Api, ListParams, PostParams};
 use time::OffsetDateTime;
 
@@ -27,61 +28,50 @@ pub fn recorded_rotation(directory: &Utf8Path) -> io::Result<Option<Rotation>> {
     }
 }
 
-/// `None` ends the rotation.
-pub fn record_rotation(directory: &Utf8Path, rotation: Option<Rotation>) -> io::Result<()> {
-    let content = rotation.map(|rotation| serde_json::to_string(&rotation)).transpose()?.map(Content::from);
+/// The record goes when the last step is done.
+pub(crate) fn record_rotation(directory: &Utf8Path, step: RotationStep, is_done: bool) -> io::Result<()> {
+    let rotation = Rotation { step, done: is_done.then(|| OffsetDateTime::now_utc().unix_timestamp()) };
+    let content = (!is_done || step.next().is_some()).then_some(serde_json::to_string(&rotation)?.into());
     Write { path: RECORD.into(), content }.carry_out(directory)
 }
 
-/// Returns the changes of the asset directory that make a step, in order. After an interruption they can be computed again.
-pub fn rotate(keys: &KeyStore, step: RotationStep, now: OffsetDateTime) -> Result<Vec<Write>, KeyError> {
-    let mut writes = Vec::new();
-    let mut write = |name: String, text: Option<String>| {
-        let content = text.map(|text| Content::File(text.into_bytes()));
-        writes.push(Write { path: format!("tls/{name}"), content });
-    };
-    let mut obsolete = Vec::new();
-    for (id, public, current) in roots(keys)? {
-        let next_id = format!("{id}{NEXT}");
-        let trusted = pem_blocks(&current.certificate);
-        match step {
-            RotationStep::Trust => {
-                let next =
-                    match (keys.pairs.get(&next_id), Authority::ALL.into_iter().find(|ca| ca.id() == id)) {
-                        (Some(next), _) => next.clone(),
-                        (None, Some(authority)) => new_ca(authority, now)?,
-                        (None, None) => new_service_account()?,
-                    };
-                write(format!("{next_id}.key"), Some(next.key.expose().to_owned()));
-                write(format!("{next_id}.crt"), Some(next.certificate.clone()));
-                write(format!("{id}.{public}"), Some(format!("{}{}", trusted[0], next.certificate)));
-            }
-            RotationStep::Issue => {
-                let Some(next) = keys.pairs.get(&next_id) else { continue };
-                let old = trusted.into_iter().filter(|block| *block != next.certificate);
-                write(format!("{id}.key"), Some(next.key.expose().to_owned()));
-                write(
-                    format!("{id}.{public}"),
-                    Some([next.certificate.clone()].into_iter().chain(old).collect()),
-                );
-                obsolete.extend(["crt", "key"].map(|kind| format!("{next_id}.{kind}")));
-            }
-            RotationStep::Drop => write(format!("{id}.{public}"), trusted.into_iter().next()),
-        }
+/// Makes a step. It can be made again with keys of which only some files were written.
+pub fn rotate(keys: &mut KeyStore, step: RotationStep, now: OffsetDateTime) -> Result<(), KeyError> {
+    for ca in Authority::ALL {
+        let current = keys.pair(ca.id()).map_err(KeyError::NoCa)?.clone();
+        let rotated = rotated(keys, ca.id(), current, step, || new_ca(ca, now))?;
+        keys.pairs.insert(ca.id().into(), rotated);
     }
-    write("encryption.key".into(), Some(encryption(keys, step, now)?));
-    for name in obsolete {
-        write(name, None);
-    }
-    Ok(writes)
+    let current = keys.service_account().map_err(KeyError::NoCa)?.clone();
+    keys.service_account = Some(rotated(keys, SERVICE_ACCOUNT, current, step, new_service_account)?);
+    keys.encryption_key = Some(Secret::new(encryption(keys, step, now)?));
+    Ok(())
 }
 
-/// The CAs and the service accounts' key, with the suffix of the file that has the trusted ones.
-fn roots(keys: &KeyStore) -> Result<Vec<(&'static str, &'static str, Pair)>, KeyError> {
-    let ca = |ca: Authority| Ok((ca.id(), "crt", keys.pair(ca.id()).map_err(KeyError::NoCa)?.clone()));
-    let mut roots = Authority::ALL.into_iter().map(ca).collect::<Result<Vec<_>, KeyError>>()?;
-    roots.push((SERVICE_ACCOUNT, "pub", keys.service_account().map_err(KeyError::NoCa)?.clone()));
-    Ok(roots)
+/// Returns a CA or the service accounts' key after a step. Between the first two steps, `keys` has its successor.
+fn rotated(
+    keys: &mut KeyStore,
+    id: &str,
+    current: Pair,
+    step: RotationStep,
+    new: impl FnOnce() -> Result<Pair, KeyError>,
+) -> Result<Pair, KeyError> {
+    let (next_id, trusted) = (format!("{id}{NEXT}"), pem_blocks(&current.certificate));
+    let signer = trusted.first().ok_or_else(|| KeyError::NotACa(id.into()))?.clone();
+    Ok(match (step, keys.pairs.remove(&next_id)) {
+        (RotationStep::Trust, next) => {
+            let next = next.map_or_else(new, Ok)?;
+            let certificate = signer + &next.certificate;
+            keys.pairs.insert(next_id, next);
+            Pair { certificate, ..current }
+        }
+        (RotationStep::Issue, Some(next)) => {
+            let old: String = trusted.into_iter().filter(|block| *block != next.certificate).collect();
+            Pair { certificate: next.certificate + &old, key: next.key }
+        }
+        (RotationStep::Issue, None) => current,
+        (RotationStep::Drop, _) => Pair { certificate: signer, ..current },
+    })
 }
 
 /// Each line is a key with its name, as in [`KeyStore::encryption_keys`]. The API server encrypts with the first one.

@@ -215,15 +215,16 @@ fn rotation_replaces_all_keys_wherever_it_is_interrupted() {
         write(&old);
         let mut left = files;
         for step in RotationStep::ALL {
-            let (before, writes) = (read(), rotate(&read(), step, now).unwrap());
+            let (before, mut keys) = (read(), read());
+            rotate(&mut keys, step, now).unwrap();
+            let mut writes =
+                crate::store::asset_dir::writes(directory, &Assets::render(&cluster(""), &keys).unwrap())
+                    .unwrap();
+            writes.retain(|write| write.path.starts_with("tls/"));
             writes.iter().take(left).for_each(|write| write.carry_out(directory).unwrap());
-            if left < writes.len() {
-                for write in rotate(&read(), step, now).unwrap() {
-                    write.carry_out(directory).unwrap();
-                }
-            }
             left = left.checked_sub(writes.len()).unwrap_or(usize::MAX);
             let mut keys = read();
+            rotate(&mut keys, step, now).unwrap();
             let issued = ensure(&mut keys, &cluster(""), &BTreeMap::new(), now).unwrap();
             let expected = if step == RotationStep::Issue { certificates(&cluster("")).len() } else { 0 };
             assert_eq!(issued.len(), expected, "{step:?} after {files} files");
