@@ -9,6 +9,7 @@ pub mod restore;
 pub mod resume;
 pub mod rotate;
 pub mod sandbox;
+pub mod take_over;
 pub mod upgrade;
 
 use std::io;
@@ -69,6 +70,12 @@ pub enum OperationError {
     TooSoon { minutes: i64 },
     #[error("nodes of other machines have not followed the step before: {}", .0.join(", "))]
     NotFollowed(Vec<String>),
+    #[error("the API does not answer: {reason}")]
+    NoMajority { reason: String, others: Vec<String> },
+    #[error("the cluster is managed on the machine of `{0}`, which is alive")]
+    ManagerAlive(String),
+    #[error("only the lost machines can manage {}", .0.join(", "))]
+    Unmanaged(Vec<String>),
 }
 
 /// Observes the nodes for a plan that needs the API.

@@ -193,6 +193,7 @@ pub fn lint(plan: &Plan, seen: &Observed) -> Vec<Violation> {
                 | Step::MoveVolumes { .. }
                 | Step::CreateVolumes
                 | Step::EncryptSecrets
+                | Step::TakeOver
                     if !api_seen && !holding.contains(&Check::ApiServes) =>
                 {
                     found.push(Violation::AppliesWithoutApi);
@@ -213,6 +214,7 @@ pub fn lint(plan: &Plan, seen: &Observed) -> Vec<Violation> {
                 }
                 Step::Apply(_)
                 | Step::Revert(_)
+                | Step::TakeOver
                 | Step::WriteAssets { .. }
                 | Step::RecordRotation { .. }
                 | Step::EncryptSecrets

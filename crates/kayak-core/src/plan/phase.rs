@@ -147,6 +147,8 @@ pub enum Step {
     PlaceTemporary(String),
     /// Apply objects server-side, in this order.
     Apply(Vec<ObjectId>),
+    /// Name the nodes of this machine in the invitation, so that no other machine manages the cluster.
+    TakeOver,
     /// Apply objects and overwrite the edits of others.
     Revert(Vec<ObjectId>),
     Delete(Vec<ObjectId>),
@@ -205,6 +207,7 @@ impl Step {
             | Self::PrepareNetwork
             | Self::PlaceTemporary(_)
             | Self::Apply(_)
+            | Self::TakeOver
             | Self::Revert(_)
             | Self::Delete(_)
             | Self::HandOver(_)
@@ -256,6 +259,7 @@ impl fmt::Display for Step {
             Self::StartNode(node) => write!(f, "start node `{node}`"),
             Self::PlaceTemporary(node) => write!(f, "place the temporary control plane on `{node}`"),
             Self::Apply(objects) => write!(f, "apply {}", list(objects, "objects")),
+            Self::TakeOver => f.write_str("let this machine manage the cluster"),
             Self::Revert(objects) => write!(f, "revert {}", list(objects, "objects")),
             Self::Delete(objects) => write!(f, "delete {}", list(objects, "objects")),
             Self::HandOver(node) => {

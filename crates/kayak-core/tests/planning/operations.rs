@@ -91,3 +91,17 @@ fn lint_finds_each_violation_of_a_rotation() {
     early.phases.reverse();
     assert!(found(early).starts_with("would record that the cluster has the keys"));
 }
+
+#[test]
+fn lint_allows_only_one_order_of_a_takeover() {
+    let (seen, lost) = (Fleet::healthy("").seen, || "attic".to_owned());
+    let assets = Step::WriteAssets { issue: Vec::new(), paths: Vec::new() };
+    let steps = [Step::RemoveMember(lost()), Step::ForgetNode(lost()), Step::TakeOver, assets];
+    assert_eq!(lint(&Plan::of(PhaseId::Remove, steps.clone()), &seen), []);
+    for at in 1..steps.len() {
+        let mut swapped = steps.clone();
+        swapped.swap(at - 1, at);
+        let found = lint(&Plan::of(PhaseId::Remove, swapped), &seen);
+        assert!(matches!(found[..], [Violation::TooEarly { .. }]), "{at}: {found:?}");
+    }
+}

@@ -21,6 +21,7 @@ use kayak_core::node::shutdown::StopMode;
 use kayak_core::object::ObjectId;
 use kayak_core::plan::{Check, Phase, PhaseId, Step, node_id, temporary_mirrors};
 use kayak_core::render::assets::{AssetsError, Content};
+use kayak_core::render::invitation::invitation_id;
 use kayak_core::render::registry::REGISTRIES_DIR;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
@@ -176,6 +177,7 @@ impl Executor<'_> {
             Step::StartNode(name) => driver.start(&cluster.node_id(name)).await?,
             Step::PlaceTemporary(node) => self.place_temporary(node).await?,
             Step::Apply(ids) => self.apply(ids, false).await?,
+            Step::TakeOver => self.apply(&[invitation_id()], true).await?,
             Step::Revert(ids) => self.apply(ids, true).await?,
             Step::Delete(ids) => self.delete(ids).await?,
             Step::HandOver(node) => {

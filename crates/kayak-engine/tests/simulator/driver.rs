@@ -185,6 +185,11 @@ impl Driver for SimDriver {
             [BINARY, "agent-status", "--follow"] => {
                 self.follow_status(stdout).await.map_err(|e| fail(e.into()))
             }
+            [BINARY, "etcd-remove", node] => {
+                self.sim.effect(&format!("remove the member of {node}")).await;
+                self.sim.change(|world| world.other_members.remove(*node));
+                Ok(0)
+            }
             // No pods of users are simulated.
             [BINARY, "stop-pods"] => Ok(0),
             ["rm", "-f" | "-rf", paths @ ..] => Ok(self.remove_files(paths).await),

@@ -24,4 +24,5 @@ mod settings;
 mod settings_table;
 mod sim;
 mod slow_machine;
+mod take_over;
 mod world;

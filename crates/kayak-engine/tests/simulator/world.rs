@@ -31,6 +31,8 @@ pub(crate) struct World {
     pub(crate) refuses_evictions: bool,
     /// How many more large writes fit on the disk: images, snapshots and archives.
     pub(crate) room: Option<usize>,
+    /// The nodes of other machines that etcd has a member of.
+    pub(crate) other_members: BTreeSet<String>,
     /// How often the node was started.
     pub(crate) starts: usize,
     /// Whether the API has answered since the node was started: then it must not stop answering.

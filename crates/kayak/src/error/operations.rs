@@ -58,6 +58,20 @@ pub fn advice(error: &OperationError) -> (Kind, Vec<String>) {
             );
             return (Kind::Failed, vec![start.into(), remove]);
         }
+        OperationError::NoMajority { others, .. } => {
+            let lost = format!(
+                "if all of them are lost, `kayak recover --lost {}` takes over with this one's data; nothing was changed",
+                others.join(",")
+            );
+            return (Kind::Failed, vec!["start the other controllers that are left".into(), lost]);
+        }
+        OperationError::ManagerAlive(_) => (
+            Kind::Usage,
+            "to retire that machine, run `kayak stop` there, and this command a minute later".into(),
+        ),
+        OperationError::Unmanaged(_) => {
+            (Kind::Usage, "remove them with `kayak node remove`, and let their machines join later".into())
+        }
     };
     (kind, vec![format!("{hint}; nothing was changed")])
 }

@@ -25,7 +25,12 @@ fn needed(step: &Step, other: &Step) -> Option<Step> {
     match (step, other) {
         // A copy may not fit on the disk, and no order can be taken back.
         (Step::Order { .. }, Step::GiveEtcdData { .. } | Step::GiveVolumes { .. })
-        | (Step::CreateVolumes, Step::MoveVolumes { .. }) => Some(other.clone()),
+        | (Step::CreateVolumes, Step::MoveVolumes { .. })
+        // The former managers are found by the invitation, and two machines must not take the cluster over.
+        | (Step::TakeOver, Step::ForgetNode(_))
+        | (Step::WriteFiles { .. } | Step::WriteAssets { .. }, Step::TakeOver) => Some(other.clone()),
+        // Nobody would remove the member of a forgotten node.
+        (Step::ForgetNode(node), Step::TakeOver) => Some(Step::RemoveMember(node.clone())),
         // An empty volume must not take the place of one that the backup has.
         (Step::CreateVolumes, Step::GiveVolumes { node, .. }) => Some(Step::CheckVolumes(node.clone())),
         // Without the old key, Secrets that it has encrypted are lost.
