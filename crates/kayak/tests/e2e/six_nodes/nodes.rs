@@ -151,12 +151,22 @@ pub fn controllers_are_removed_alive_and_dead_and_added_again(cluster: &Cluster)
     }
 }
 
-/// Each node is rebooted once, although the first run is killed in between.
+/// Each node is drained and rebooted once, although the first run is blocked by a budget, and the second one is killed.
 pub fn reboot_series_continues_after_interruption(cluster: &Cluster) {
     let series = cluster.directory().join("reboot.json");
     let [worker, controller] = ["worker-1", "controller-1"];
     let before = [worker, controller].map(|node| cluster.init_process(node));
-    let mut reboot = cluster.command(&["node", "reboot", worker, controller]);
+    cluster.load_web_image();
+    cluster.apply(&GUESTS.replace(NEW, worker));
+    cluster.kubectl(&["rollout", "status", "deployment/guests", "--timeout=60s"]);
+    let on_worker = format!("--field-selector=spec.nodeName={worker}");
+    let guests = || cluster.list(&["pods", "-l", "app=guests", &on_worker]).len();
+    set_disruption_budget(cluster, 2);
+    cluster.expect(1, &["node", "reboot", worker, controller, "--timeout=10"], &["budget guests", "--now"]);
+    assert_eq!((guests(), cluster.init_process(worker)), (2, before[0]));
+
+    set_disruption_budget(cluster, 1);
+    let mut reboot = cluster.command(&["node", "reboot"]);
     let reboot = Running(reboot.stderr(Stdio::null()).spawn().unwrap());
     eventually("the reboot of the first node", || match std::fs::read_to_string(&series) {
         Ok(left) if left == r#"["controller-1"]"# => Ok(()),
@@ -165,6 +175,8 @@ pub fn reboot_series_continues_after_interruption(cluster: &Cluster) {
     drop(reboot);
     let rebooted = cluster.init_process(worker);
     assert_ne!(rebooted, before[0]);
+    assert_eq!((guests(), &cluster.get(&["node", worker])["spec"]["unschedulable"]), (0, &Value::Null));
+    cluster.kubectl(&["delete", "deployment/guests", "poddisruptionbudget/guests"]);
 
     let poller = Poller::start(cluster, Some(cluster.node_netns("worker-0")), LOAD_BALANCER);
     cluster.kayak(&["node", "reboot"]);
