@@ -132,15 +132,15 @@ pub struct Controller {
     pub etcd: EtcdClient,
     /// The virtual IP, which one healthy controller holds.
     pub vip: Option<IpAddr>,
-    /// The label of controllers on other machines. The default is not written, for agents of earlier versions.
+    /// The label of controllers on other machines. The default is not written.
     #[serde(default, skip_serializing_if = "ControllerLabel::is_default")]
     pub label: ControllerLabel,
     /// etcd's CA, if this node signs certificates of controllers on other machines.
     pub signer: Option<Signer>,
-    /// The address of the server for images that no registry has. Agents of earlier versions have none.
+    /// The address of the server for images that no registry has. Format 1 has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub images: Option<SocketAddr>,
-    /// Room for checkpoints. Files of earlier versions have none.
+    /// Room for checkpoints. Format 1 has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reserve: Option<Reserve>,
 }
@@ -197,14 +197,14 @@ pub struct Frontend {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PodNetworkConfig {
-    /// Not written for flannel, as in files of earlier versions.
+    /// Not written for flannel.
     #[serde(default, skip_serializing_if = "crate::config::is_default")]
     pub provider: NetworkProvider,
     /// The cluster's pod ranges, one per family.
     pub pod_cidrs: Vec<IpNet>,
     /// Bytes that tunnels take off the MTU, such as 50 for VXLAN over IPv4.
     pub overhead: u32,
-    /// The kubelet's kubeconfig. Agents of released versions need the field to read their Node's `spec.podCIDRs`.
+    /// The kubelet's kubeconfig. Agents of formats 1 and 2 need the field to read their Node's `spec.podCIDRs`.
     pub kubeconfig: String,
 }
 

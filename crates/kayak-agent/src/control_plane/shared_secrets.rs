@@ -81,7 +81,7 @@ pub(crate) fn read(root: &Path) -> Result<SharedSecrets, SharedSecretsError> {
     Ok(files)
 }
 
-/// Writes the files below `root`, and removes other files, which earlier versions had.
+/// Writes the files below `root`, and removes other files, such as those of format 1.
 pub(crate) fn write(root: &Path, files: &SharedSecrets) -> Result<(), SharedSecretsError> {
     for directory in DIRECTORIES {
         let path = root.join(directory);

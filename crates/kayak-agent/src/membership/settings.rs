@@ -52,7 +52,7 @@ async fn follow(
 fn take_over(root: &Path, text: &str) -> Result<(), SettingsError> {
     let invitation: Invitation = serde_json::from_str(text)?;
     let on_disk = |path: &str| root.join(path.trim_start_matches('/'));
-    // A node that an earlier version has started gets the file at its next start.
+    // A node of format 1 gets the file at its next start.
     let Some(own) = files::read_if_exists(&on_disk(JOINED_CLUSTER))? else { return Ok(()) };
     let copy = (INVITATION_FILE.to_owned(), text.to_owned().into());
     for (path, content) in invitation.files(&format::read(&own)?)?.into_iter().chain([copy]) {

@@ -108,7 +108,7 @@ fn configure_plugins(
     let mtu = mtu.map_err(PodNetworkError::Link)?.saturating_sub(network.overhead);
     let text = Conflist { ranges, mtu }.render();
     let path = Path::new(CNI_CONFIG_DIR).join(FILE);
-    // The Node's status changes often, and the runtime reads the file after every write. Earlier versions let everybody
+    // The Node's status changes often, and the runtime reads the file after every write. In format 1, all users may
     // read it.
     let is_private = std::fs::metadata(&path).is_ok_and(|file| file.permissions().mode() & 0o777 == 0o600);
     if is_private && std::fs::read(&path).is_ok_and(|current| current == text.as_bytes()) {

@@ -78,7 +78,7 @@ pub const INVITATION_KEY: &str = "invitation.json";
 pub const JOINED_CONFIG_MAP: &str = "kayak-joined";
 /// The ConfigMap in `kube-system` with the [`digest`](crate::render::shared_secrets::digest) of the shared secrets.
 pub const SHARED_SECRETS_CONFIG_MAP: &str = "kayak-shared-secrets";
-/// The key in [`SHARED_SECRETS_CONFIG_MAP`]. Agents of earlier versions look for `sha256`, a digest of all files.
+/// The key in [`SHARED_SECRETS_CONFIG_MAP`]. It is not `sha256`, which older agents take for a digest of all files.
 pub const SHARED_SECRETS_KEY: &str = "keys-sha256";
 /// The key in [`SHARED_SECRETS_CONFIG_MAP`] with the Kubernetes CA, for nodes of other machines.
 pub const CA_KEY: &str = "ca.crt";

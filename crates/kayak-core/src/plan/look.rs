@@ -17,16 +17,16 @@ pub struct Look {
     pub kubelet: Fact<String>,
     /// The version of containerd.
     pub containerd: Fact<String>,
-    /// The etcd members of other machines by node, if this node is a controller. `None` from agents of earlier versions.
+    /// The etcd members of other machines by node, if this node is a controller. `None` from agents of format 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remote_members: Option<Fact<BTreeMap<String, MemberStatus>>>,
-    /// Whether the cluster's DNS resolves the API's name. `None` from agents of earlier versions.
+    /// Whether the cluster's DNS resolves the API's name. `None` from agents of format 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dns: Option<Fact<()>>,
     /// `None` from agents that do not probe the network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<Probes>,
-    /// `None` from agents of earlier versions.
+    /// `None` from agents of format 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<Fact<Storage>>,
 }

@@ -45,7 +45,7 @@ fn delete(mut steps: Vec<Step>, objects: Vec<ObjectId>) -> Phase {
     Phase { id: PhaseId::Remove, steps, gate }
 }
 
-/// Whether an object is a Secret in which earlier versions kept a component's private keys.
+/// Whether an object is a Secret of format 1 with a component's private keys.
 fn is_former_secret(id: &ObjectId) -> bool {
     const COMPONENTS: [&str; 5] =
         [KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_SCHEDULER, KUBE_PROXY, FLANNEL];

@@ -51,7 +51,7 @@ pub struct Assets {
 }
 
 impl Assets {
-    /// The text of kayak's own kubeconfig, or of the administrator's in assets of earlier versions. Without either it
+    /// The text of kayak's own kubeconfig, or of the administrator's in assets of format 1. Without either it
     /// is empty, and creating a client fails.
     pub fn kubeconfig(&self) -> String {
         match self.files.get(SUPER_KUBECONFIG).or_else(|| self.files.get(KUBECONFIG)) {
@@ -164,7 +164,7 @@ impl Assets {
             let new = texts.iter().fold(text.to_owned(), |text, (old, new)| text.replace(old, new));
             *bytes = new.into_bytes();
         }
-        // Assets of earlier versions have no digests.
+        // The file with the digests is optional.
         if self.files.contains_key(RENDERED) {
             let rendered = self.rendered().after_change(&self.files, &edited);
             let rendered = serde_json::to_vec_pretty(&rendered).unwrap_or_default();
@@ -199,7 +199,7 @@ impl Assets {
         Some(workload::digest(files.filter_map(|(name, content)| Some((name.as_str(), content.as_str()?)))))
     }
 
-    /// Returns the digests of the rendered files, or none in assets of earlier versions.
+    /// Returns the digests of the rendered files, or none if the assets lack that file.
     pub fn rendered(&self) -> Rendered {
         match self.files.get(RENDERED) {
             Some(Content::File(bytes)) => serde_json::from_slice(bytes).unwrap_or_default(),

@@ -36,7 +36,7 @@ pub struct Invitation {
     /// The settings that concern all nodes.
     pub config: Config,
     pub controllers: Vec<Node>,
-    /// The image of all etcd members. Earlier versions do not name it.
+    /// The image of all etcd members. Format 1 does not name it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd: Option<String>,
 }

@@ -31,7 +31,7 @@ pub const DIRECTORIES: [&str; 5] =
 
 /// The file in [`PKI`] with the names in the shared certificates: it changes the digest when they change.
 ///
-/// If nodes can be promoted, it is a [`ClusterCopy`] with these names. Another file would make agents of earlier versions refuse
+/// If nodes can be promoted, it is a [`ClusterCopy`] with these names. Another file would make older agents refuse
 /// all of them, and would stay after `kayak upgrade undo`.
 pub const NAMES: &str = "names";
 

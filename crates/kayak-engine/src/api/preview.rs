@@ -107,7 +107,7 @@ async fn stale_objects(client: &kube::Client, objects: &[Object]) -> Result<Vec<
     };
     let mut kinds: BTreeSet<_> =
         objects.iter().filter(managed).map(Object::id).map(|id| (id.api_version, id.kind)).collect();
-    // Earlier versions of kayak stored private keys in Secrets.
+    // Clusters of format 1 have private keys in Secrets.
     kinds.insert(("v1".to_owned(), "Secret".to_owned()));
     // Only add-ons have these, which may be disabled now.
     let of_add_ons =

@@ -169,7 +169,7 @@ async fn invitation(client: &kube::Client) -> Result<Invitation, JoinError> {
         serde_json::from_str(&text).map_err(|source| JoinError::Invitation(source.into()))?;
     match maps.get(CONTROLLERS_CONFIG_MAP).await {
         Ok(map) => invitation.add_controllers(&map.data.unwrap_or_default()),
-        // Clusters of earlier versions do not show it to tokens.
+        // Clusters of format 1 do not show it to tokens.
         Err(kube::Error::Api(status)) if status.code == 403 => {}
         Err(error) => return Err(ask("list the controllers")(error)),
     }

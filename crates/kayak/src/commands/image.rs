@@ -131,7 +131,7 @@ fn remove(cx: &Context, cluster: &str, names: &[String]) -> Result<(), CommandEr
     let nodes = block_on(async {
         let driver = cx.driver();
         let places = places(driver.as_ref(), cluster).await?;
-        // Earlier versions have stored names as they were written.
+        // Formats 1 and 2 may have names as the user wrote them.
         let full = |name: &String| {
             normalize(name).ok().filter(|_| !places.contains_key(name)).unwrap_or(name.clone())
         };

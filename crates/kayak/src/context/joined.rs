@@ -35,7 +35,7 @@ impl JoinedController {
         let kept = kept.filter(|cluster| cluster.joined.as_ref().is_some_and(|joined| joined.may_control));
         let Some(cluster) = kept else { return Ok(None) };
         let id = NodeId::new(name, cluster.nodes.first().map_or("", |node| &node.name));
-        // Earlier versions wrote only names into the file.
+        // Without a copy of the cluster, the file has only names.
         let Some(copy) = read_secret(cx, &id, &format!("{PKI}/{NAMES}"))?.filter(|it| it.starts_with('{'))
         else {
             // After a demotion.

@@ -69,7 +69,7 @@ impl Drop for Lock {
     }
 }
 
-/// Also restricts the mode of existing files: earlier versions of kayak created them readable for all users.
+/// Also restricts the mode of existing files: those of format 1 are readable for all users.
 fn open_private(path: &Utf8Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).options_mut().mode(0o600);

@@ -12,7 +12,7 @@ use kayak_core::render::reserved::Reserved;
 pub(super) struct ConfiguredNodes {
     /// Each node's names and addresses, separated by commas.
     pub(super) nodes: BTreeMap<String, String>,
-    /// What no joining machine may have. Absent if an older kayak wrote the ConfigMap.
+    /// What no joining machine may have. Absent in format 1.
     pub(super) reserved: Option<Reserved>,
     /// The workers with `mayControl`.
     candidates: Vec<Node>,

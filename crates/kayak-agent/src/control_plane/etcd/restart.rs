@@ -133,7 +133,7 @@ impl LocalMember {
             }
             Ok(())
         };
-        // With the manifest of an older kayak, the member needs its port alone.
+        // With a manifest of format 1, the member needs its port alone.
         let shares_port = String::from_utf8_lossy(manifest).contains("--socket-reuse-port=true");
         tokio::select! {
             biased;

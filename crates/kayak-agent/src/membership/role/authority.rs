@@ -64,7 +64,7 @@ async fn follow(
     status_store: &StatusStore,
 ) -> Result<Infallible, AuthorityError> {
     loop {
-        // A cluster that an older kayak manages may not publish the CA.
+        // A cluster of format 1 does not publish the CA.
         let Some(ca) = secrets.next().await.pop().and_then(|mut data| data.remove(CA_KEY)) else { continue };
         if adopt(Path::new("/"), &ca)? {
             tracing::info!("the cluster's CA has changed");

@@ -91,7 +91,7 @@ impl<'a> RoleChange<'a> {
         let config = self.controller_config()?;
         let credentials = self.credentials(&config);
         credentials.ensure(client, self.node).await.map_err(RoleChangeError::Credentials)?;
-        // Clusters of earlier versions have no digest: they keep the files in Secrets.
+        // Clusters of format 1 have no digest: they keep the files in Secrets.
         if let Some(digest) = digest.filter(|digest| self.shared_secrets.as_deref() != Some(digest)) {
             let received = credentials.ensure_shared_secrets(client, self.node, digest).await;
             received.map_err(RoleChangeError::Credentials)?;

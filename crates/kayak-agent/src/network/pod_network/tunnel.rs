@@ -1,7 +1,7 @@
 //! Gives the links of the pod network the MAC address that the API expects of this node's end of the tunnels.
 //!
-//! flannel takes the address from the Node when it creates its links, but keeps those that exist, and earlier versions of
-//! kayak let flannel choose an address.
+//! flannel takes the address from the Node when it creates its links, but keeps those that exist, and in clusters of
+//! format 1 they have random addresses.
 
 use std::fmt::Write as _;
 use std::io;

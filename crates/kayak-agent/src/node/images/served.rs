@@ -93,7 +93,7 @@ fn version(list: &Registries) -> String {
     digest(text(list).as_bytes())
 }
 
-/// Yields a controller's list now, and after each change. `None` means unknown, as with a controller of an older version.
+/// Yields a controller's list now, and after each change. `None` means unknown, as with a controller of format 1.
 pub(super) fn follow(server: SocketAddr) -> impl Stream<Item = Option<Registries>> {
     stream::unfold((None, Duration::ZERO), move |(known, pause)| async move {
         sleep(pause).await;

@@ -204,7 +204,7 @@ fn tunnel_endpoints() -> Rule<'static> {
         // Other backends than VXLAN need no MAC address. With VXLAN, `null` would block the flannel of other nodes for a
         // minute, in which it retries.
         format!("{now} == 'null' && variables.now[?'{ANNOTATIONS}backend-type'].orValue('') != 'vxlan'"),
-        // In earlier versions of kayak flannel chose a random address, which stays until the node's agent is updated. An
+        // In a cluster of format 1, flannel has a random address, which stays until the node's agent is updated. An
         // address with the prefix `0a:58` was never random.
         format!(
             r#"{is_unchanged} && {now}.matches('^{{"VNI":1,"VtepMAC":"([0-9a-f]{{2}}:){{5}}[0-9a-f]{{2}}"}}$') && !{now}.contains('"0a:58:')"#

@@ -76,7 +76,7 @@ pub(crate) fn unused_values(run: &Utf8Path) -> Result<BTreeMap<String, String>, 
     Ok(values)
 }
 
-/// Returns a directory for this network namespace, which has its own sysctls below `net`. Earlier versions had one for all.
+/// Returns a directory for this network namespace, which has its own sysctls below `net`. Format 1 has one for all.
 fn of_namespace(run: &Utf8Path, name: &str) -> Utf8PathBuf {
     match std::fs::metadata("/proc/self/ns/net") {
         Ok(namespace) if !run.join(name).exists() => run.join(format!("{name}-{}", namespace.ino())),
