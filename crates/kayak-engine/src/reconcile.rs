@@ -119,8 +119,8 @@ pub async fn reconcile(
     report_exceptions(&decision, named, report);
     let needs_bundle = provide_images(cluster, &decision, options, report).await?;
     let executor = Executor { cluster, directory, report, timeout, stop_mode };
-    let (assets, others): (Vec<_>, Vec<_>) =
-        decision.plan.phases.iter().partition(|it| it.id == PhaseId::Assets);
+    let phases = &decision.plan.phases;
+    let (assets, others) = phases.split_at(phases.iter().take_while(|it| it.id == PhaseId::Assets).count());
     for phase in assets {
         executor.phase(phase).await?;
     }
@@ -181,13 +181,26 @@ pub async fn decide(
     roles::check(cluster, directory, &observed, named).await?;
     settings::check(cluster, &observed).await?;
     let plan = plan(&Desired { cluster: &cluster.assets.cluster, objects: &objects, named }, &observed);
-    if let Some(note) = lint(&plan, &observed).into_iter().next() {
-        return Err(ReconcileError::Unsafe(note));
-    }
+    require_safe(&plan, &observed)?;
     let needs = disks::needs(cluster, &plan).await.map_err(ReconcileError::Driver)?;
     disk::require("restore the data", &needs)?;
     tracing::info!("plan:\n{plan}");
     Ok(Decision { plan, observed })
+}
+
+fn require_safe(plan: &Plan, seen: &Observed) -> Result<(), ReconcileError> {
+    lint(plan, seen).into_iter().next().map_or(Ok(()), |found| Err(ReconcileError::Unsafe(found)))
+}
+
+impl Executor<'_> {
+    /// Lints and executes a plan with which an operation prepares a cluster for [`reconcile`], or does without it.
+    pub(crate) async fn run(&self, plan: &Plan, seen: &Observed) -> Result<(), ReconcileError> {
+        require_safe(plan, seen)?;
+        for phase in plan.phases.iter().filter(|phase| !phase.steps.is_empty()) {
+            Box::pin(self.phase(phase)).await?;
+        }
+        Ok(())
+    }
 }
 
 /// Finds a key that the whole cluster depends on and that would be issued again, although nodes exist.
@@ -205,10 +218,6 @@ impl Decision {
         let value = |observed| serde_json::to_value(observed).unwrap_or_default();
         let (then, now) = (value(&recorded.observed), value(&self.observed));
         Err(ReconcileError::Changed(changes(&then, &now, false)))
-    }
-
-    fn steps(&self) -> impl Iterator<Item = &Step> {
-        self.plan.phases.iter().flat_map(|phase| &phase.steps)
     }
 }
 
@@ -244,13 +253,14 @@ async fn provide_images(
     report: Listener<'_>,
 ) -> Result<bool, ReconcileError> {
     let created: Vec<_> = decision
+        .plan
         .steps()
         .filter_map(|step| match step {
             Step::CreateNode(node) => decision.observed.nodes.get(node),
             _ => None,
         })
         .collect();
-    let loads = decision.steps().any(|step| matches!(step, Step::LoadImages { .. }));
+    let loads = decision.plan.steps().any(|step| matches!(step, Step::LoadImages { .. }));
     let is_new = |node: &&NodeSeen| node.container == ContainerState::Absent || !node.outdated.is_empty();
     let updates = decision.observed.nodes.values().any(|node| node.update == Some(Update::All));
     let needs_bundle = loads || updates || created.iter().any(is_new);

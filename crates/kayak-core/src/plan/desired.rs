@@ -1,6 +1,6 @@
 //! The state that a plan leads to.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use camino::Utf8PathBuf;
 use serde::{Deserialize, Serialize};
@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::observed::Observed;
 use crate::cluster::Cluster;
 use crate::object::ObjectId;
+use crate::pki::RotationStep;
 
 #[derive(Debug, Clone, Copy)]
 pub struct Desired<'a> {
@@ -29,6 +30,18 @@ pub struct Named {
     /// Whether running nodes keep their programs: commands such as `resume` do not upgrade a cluster.
     #[serde(skip)]
     pub keep_programs: bool,
+    #[serde(skip)]
+    pub reboot: Option<Reboot>,
+    /// The step of a rotation that the keys of the desired assets have made.
+    #[serde(skip)]
+    pub rotation: Option<RotationStep>,
+}
+
+/// A node that restarts although its settings are the same.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reboot {
+    pub node: String,
+    pub drains: bool,
 }
 
 /// Rebuilds the control plane, always with a temporary one, even where the old one seems to run. The temporary
@@ -46,6 +59,37 @@ pub struct Recover {
     /// Nodes that get volumes with these data, each with a tar archive.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<(String, Utf8PathBuf)>,
+    /// The node that the volumes of the former nodes are bound to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub successor: Option<String>,
+    /// The former nodes of lost `machines`, which the driver still records.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub given_up: Vec<String>,
+}
+
+impl Recover {
+    /// Restores a backup of these `nodes`, with the `archives` of their volumes. The last node, which runs pods of users, gets
+    /// the volumes of the nodes that the cluster does not have.
+    pub fn of_backup(
+        cluster: &Cluster,
+        nodes: &[String],
+        snapshot: Utf8PathBuf,
+        archives: &BTreeMap<String, Utf8PathBuf>,
+    ) -> Self {
+        let exists = |name: &&String| cluster.nodes.iter().any(|node| node.name == **name);
+        let successor = cluster.nodes.last().map(|node| node.name.clone());
+        let receiver = |from| Some(from).filter(exists).or(successor.as_ref()).cloned();
+        Self {
+            etcd: Some(EtcdData::File(snapshot)),
+            former_nodes: nodes.iter().filter(|node| !exists(node)).cloned().collect(),
+            volumes: archives
+                .iter()
+                .filter_map(|(from, file)| Some((receiver(from)?, file.clone())))
+                .collect(),
+            successor,
+            ..Self::default()
+        }
+    }
 }
 
 /// The data of a new cluster of one etcd member. All other members join it without data.

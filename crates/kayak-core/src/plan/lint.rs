@@ -1,5 +1,6 @@
 //! Safety rules for every plan. They share no code with the planner, so that a mistake there is found here.
 
+mod order;
 mod rollout;
 
 use std::collections::BTreeSet;
@@ -60,6 +61,10 @@ pub enum Violation {
     NodeStaysStopped {
         node: String,
     },
+    /// A node that stays in the cluster is drained, and does not get pods again.
+    NodeStaysCordoned {
+        node: String,
+    },
     /// One member continues alone although a majority of the members lives.
     AbandonsMajority {
         node: String,
@@ -68,9 +73,14 @@ pub enum Violation {
     LeavesData {
         node: String,
     },
-    /// The data of a running member are replaced.
+    /// The data or the volumes of a running node are replaced.
     OrdersRunning {
         node: String,
+    },
+    /// A step comes without a step that has to precede it.
+    TooEarly {
+        step: String,
+        needs: String,
     },
 }
 
@@ -88,6 +98,7 @@ impl fmt::Display for Violation {
                 write!(f, "places a temporary control plane on `{node}` and never removes it")
             }
             Self::NodeStaysStopped { node } => write!(f, "stops `{node}` and does not start it again"),
+            Self::NodeStaysCordoned { node } => write!(f, "drains `{node}` and does not uncordon it"),
             Self::BeginsAnother { node } => write!(f, "starts a second cluster on `{node}`"),
             Self::LosesQuorum { step } => write!(f, "would {step} and leave etcd without a majority"),
             Self::ChangesMembers { node } => {
@@ -105,7 +116,8 @@ impl fmt::Display for Violation {
             Self::LeavesData { node } => {
                 write!(f, "leaves old data of etcd on `{node}`, which could later be taken for the cluster's")
             }
-            Self::OrdersRunning { node } => write!(f, "replaces the data of etcd on `{node}` while it runs"),
+            Self::OrdersRunning { node } => write!(f, "replaces the data of `{node}` while it runs"),
+            Self::TooEarly { step, needs } => write!(f, "would {step}, but first has to {needs}"),
             Self::RemovesDesired { node } => {
                 write!(f, "removes node `{node}`, which is in the configuration")
             }
@@ -128,6 +140,8 @@ pub fn lint(plan: &Plan, seen: &Observed) -> Vec<Violation> {
     let mut quorum = Quorum::of(seen);
     found.extend(rollout::images(plan, seen));
     found.extend(check_orders(plan, seen));
+    found.extend(order::check(plan, seen));
+    found.extend(rollout::drains(plan));
     found.extend(rollout::members(plan, seen));
     found.extend(rollout::versions(plan, seen));
     if orders(plan).next().is_some() {
@@ -174,6 +188,12 @@ pub fn lint(plan: &Plan, seen: &Observed) -> Vec<Violation> {
                 | Step::Delete(_)
                 | Step::Drain(_)
                 | Step::DeleteInstances(_)
+                | Step::ForgetNode(_)
+                | Step::Demote(_)
+                | Step::MoveVolumes { .. }
+                | Step::CreateVolumes
+                | Step::EncryptSecrets
+                | Step::TakeOver
                     if !api_seen && !holding.contains(&Check::ApiServes) =>
                 {
                     found.push(Violation::AppliesWithoutApi);
@@ -182,9 +202,11 @@ pub fn lint(plan: &Plan, seen: &Observed) -> Vec<Violation> {
                 Step::ForgetNode(node) if seen.nodes.contains_key(node) => {
                     found.push(Violation::RemovesDesired { node: node.clone() });
                 }
-                Step::RemoveMember(node) => found.extend(quorum.remove(node, step)),
+                Step::RemoveMember(node) | Step::Demote(node) => found.extend(quorum.remove(node, step)),
                 Step::RemoveNode(node) => {
-                    if !seen.stale_nodes.contains_key(node) {
+                    let is_forgotten =
+                        plan.steps().any(|it| matches!(it, Step::ForgetNode(it) if it == node));
+                    if !seen.stale_nodes.contains_key(node) && !is_forgotten {
                         found.push(Violation::RemovesDesired { node: node.clone() });
                     }
                     // A voting member must have been removed from the cluster before.
@@ -192,7 +214,10 @@ pub fn lint(plan: &Plan, seen: &Observed) -> Vec<Violation> {
                 }
                 Step::Apply(_)
                 | Step::Revert(_)
+                | Step::TakeOver
                 | Step::WriteAssets { .. }
+                | Step::RecordRotation { .. }
+                | Step::EncryptSecrets
                 | Step::LoadImages { .. }
                 | Step::PrepareNetwork
                 | Step::CreateNode(_)
@@ -206,6 +231,9 @@ pub fn lint(plan: &Plan, seen: &Observed) -> Vec<Violation> {
                 | Step::Order { .. }
                 | Step::GiveEtcdData { .. }
                 | Step::GiveVolumes { .. }
+                | Step::CheckVolumes(_)
+                | Step::MoveVolumes { .. }
+                | Step::CreateVolumes
                 | Step::ForgetNode(_)
                 | Step::WriteFiles { .. } => {}
             }
@@ -213,6 +241,7 @@ pub fn lint(plan: &Plan, seen: &Observed) -> Vec<Violation> {
         holding.extend(phase.gate.iter().cloned());
         quorum.pass(&phase.gate);
     }
+    stopped.retain(|node| !plan.skipped.contains(&Skipped::NodeStaysStopped((*node).to_owned())));
     found.extend(stopped.into_iter().map(|node| Violation::NodeStaysStopped { node: node.to_owned() }));
     placed.retain(|node| !plan.skipped.contains(&Skipped::TemporaryStays((*node).to_owned())));
     found.extend(placed.into_iter().map(|node| Violation::TemporaryStays { node: node.to_owned() }));
@@ -221,7 +250,7 @@ pub fn lint(plan: &Plan, seen: &Observed) -> Vec<Violation> {
 
 /// All [`Step::Order`]s, each with its position among the plan's steps.
 fn orders(plan: &Plan) -> impl Iterator<Item = (usize, &str, Order)> {
-    let steps = plan.phases.iter().flat_map(|phase| &phase.steps).enumerate();
+    let steps = plan.steps().enumerate();
     steps.filter_map(|(at, step)| match step {
         Step::Order { node, order } => Some((at, node.as_str(), *order)),
         _ => None,
@@ -231,14 +260,9 @@ fn orders(plan: &Plan) -> impl Iterator<Item = (usize, &str, Order)> {
 /// Only one member may continue alone, after all others have discarded their data, and only without a majority.
 fn check_orders(plan: &Plan, seen: &Observed) -> Vec<Violation> {
     let mut found = Vec::new();
-    let steps: Vec<_> = plan.phases.iter().flat_map(|phase| &phase.steps).collect();
     let has_majority =
         matches!(seen.api, Fact::Known(_)) || seen.holding.iter().any(|c| matches!(c, Check::Member(_)));
     for (at, node, order) in orders(plan) {
-        let runs = seen.nodes.get(node).is_none_or(|node| node.container == ContainerState::Running);
-        if runs && !steps[..at].contains(&&Step::StopNode(node.into())) {
-            found.push(Violation::OrdersRunning { node: node.into() });
-        }
         // A snapshot replaces the data of a majority, too.
         if has_majority && order == Order::Alone {
             found.push(Violation::AbandonsMajority { node: node.into() });

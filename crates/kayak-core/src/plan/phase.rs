@@ -12,6 +12,7 @@ use super::check::Check;
 use super::observed::Observed;
 use crate::cluster::Node;
 use crate::object::ObjectId;
+use crate::pki::RotationStep;
 use crate::render::component::etcd::Order;
 
 /// The phases of `kayak up`, in order.
@@ -62,6 +63,8 @@ pub enum PhaseId {
     /// Remove what is no longer in the configuration, if the user named it.
     Remove,
     Verify,
+    /// Give every claim of restored data a volume.
+    Volumes,
 }
 
 impl PhaseId {
@@ -78,6 +81,13 @@ pub enum Step {
         /// Paths below the asset directory.
         paths: Vec<String>,
     },
+    /// Record that a step of a rotation begins, or that the cluster has followed it.
+    RecordRotation {
+        step: RotationStep,
+        is_done: bool,
+    },
+    /// Write all Secrets again, so that only the newest key encrypts them.
+    EncryptSecrets,
     /// Load images of the bundle into a running node.
     LoadImages {
         node: String,
@@ -104,7 +114,18 @@ pub enum Step {
         node: String,
         file: Utf8PathBuf,
     },
-    /// Deletes the object and the pods of a node that is dead and to be removed, or exists only in restored data.
+    /// Fail if the node could not unpack its archives of volumes.
+    CheckVolumes(String),
+    /// Bind the volumes of a former node to the node that has got their data.
+    MoveVolumes {
+        from: String,
+        to: String,
+    },
+    /// Give an empty volume to each claim whose data are gone: its pod would never start.
+    CreateVolumes,
+    /// Remove the label that has promoted a node, and wait until its agent has left etcd.
+    Demote(String),
+    /// Deletes the objects and the pods of a node that is dead and to be removed, or exists only in restored data.
     ForgetNode(String),
     /// Write files of a node, by their absolute paths there.
     WriteFiles {
@@ -126,6 +147,8 @@ pub enum Step {
     PlaceTemporary(String),
     /// Apply objects server-side, in this order.
     Apply(Vec<ObjectId>),
+    /// Name the nodes of this machine in the invitation, so that no other machine manages the cluster.
+    TakeOver,
     /// Apply objects and overwrite the edits of others.
     Revert(Vec<ObjectId>),
     Delete(Vec<ObjectId>),
@@ -173,11 +196,18 @@ impl Step {
             Self::Order { .. }
             | Self::GiveEtcdData { .. }
             | Self::GiveVolumes { .. }
+            | Self::CheckVolumes(_)
+            | Self::MoveVolumes { .. }
+            | Self::CreateVolumes
+            | Self::Demote(_)
             | Self::ForgetNode(_)
             | Self::WriteAssets { .. }
+            | Self::RecordRotation { .. }
+            | Self::EncryptSecrets
             | Self::PrepareNetwork
             | Self::PlaceTemporary(_)
             | Self::Apply(_)
+            | Self::TakeOver
             | Self::Revert(_)
             | Self::Delete(_)
             | Self::HandOver(_)
@@ -195,6 +225,9 @@ impl fmt::Display for Step {
                 write!(f, "write {}", list(paths, "assets"))
             }
             Self::WriteAssets { issue, .. } => write!(f, "issue {}", list(issue, "keys and certificates")),
+            Self::RecordRotation { is_done: false, .. } => f.write_str("record that keys are being replaced"),
+            Self::RecordRotation { is_done: true, .. } => f.write_str("record that the cluster has the keys"),
+            Self::EncryptSecrets => f.write_str("encrypt all Secrets with the new key"),
             Self::LoadImages { node, images } => {
                 let names: Vec<_> = images.iter().map(|image| short_name(image)).collect();
                 write!(f, "load {} into `{node}`", list(&names, "images"))
@@ -213,6 +246,10 @@ impl fmt::Display for Step {
             }
             Self::GiveEtcdData { node, file } => write!(f, "copy etcd's data from `{file}` to `{node}`"),
             Self::GiveVolumes { node, .. } => write!(f, "copy volumes to `{node}`"),
+            Self::CheckVolumes(node) => write!(f, "check that `{node}` has unpacked its volumes"),
+            Self::MoveVolumes { from, to } => write!(f, "bind the volumes of `{from}` to `{to}`"),
+            Self::CreateVolumes => f.write_str("create the volumes whose data are gone"),
+            Self::Demote(node) => write!(f, "demote `{node}` to a worker"),
             Self::ForgetNode(node) => write!(f, "delete the former node `{node}`"),
             Self::WriteFiles { node, paths } => write!(f, "write {} on `{node}`", list(paths, "files")),
             Self::InstallKayak(node) => write!(f, "install this kayak for the pods of `{node}`"),
@@ -222,6 +259,7 @@ impl fmt::Display for Step {
             Self::StartNode(node) => write!(f, "start node `{node}`"),
             Self::PlaceTemporary(node) => write!(f, "place the temporary control plane on `{node}`"),
             Self::Apply(objects) => write!(f, "apply {}", list(objects, "objects")),
+            Self::TakeOver => f.write_str("let this machine manage the cluster"),
             Self::Revert(objects) => write!(f, "revert {}", list(objects, "objects")),
             Self::Delete(objects) => write!(f, "delete {}", list(objects, "objects")),
             Self::HandOver(node) => {
@@ -268,11 +306,21 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// Runs `steps` in one phase without a gate.
+    pub fn of(id: PhaseId, steps: impl IntoIterator<Item = Step>) -> Self {
+        let phase = Phase { id, steps: steps.into_iter().collect(), gate: Vec::new() };
+        Self { phases: vec![phase], ..Self::default() }
+    }
+
     /// Runs `steps`, then starts `nodes` and waits for their etcd members; to [`lint`](super::lint) a disruption.
     pub fn disruption(steps: impl IntoIterator<Item = Step>, nodes: &[String]) -> Self {
         let steps = steps.into_iter().chain(nodes.iter().cloned().map(Step::StartNode)).collect();
         let gate = nodes.iter().cloned().map(Check::Member).collect();
         Self { phases: vec![Phase { id: PhaseId::Restart, steps, gate }], ..Self::default() }
+    }
+
+    pub fn steps(&self) -> impl Iterator<Item = &Step> {
+        self.phases.iter().flat_map(|phase| &phase.steps)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -311,6 +359,8 @@ pub enum Skipped {
     DeadNode(String),
     /// The temporary control plane is kept on this node.
     TemporaryStays(String),
+    /// The next plan starts this node.
+    NodeStaysStopped(String),
     /// The configuration has labels or taints for a node of another machine that the API is not known to have.
     NotJoined(String),
 }
@@ -327,6 +377,7 @@ impl fmt::Display for Skipped {
                 "does not wait for pods on node `{node}`, which does not run and is no longer in the configuration \
                  (`--remove node/{node}` removes it)"
             ),
+            Self::NodeStaysStopped(node) => write!(f, "does not start `{node}` again"),
             Self::NotJoined(node) => {
                 write!(f, "does not label or taint `{node}`: run `kayak up` again when it has joined and the API answers")
             }

@@ -26,6 +26,7 @@ pub(super) fn phase(desired: &Desired<'_>, seen: &Observed) -> Phase {
         steps.extend(member.then(|| Step::RemoveMember(node.clone())));
         steps.push(Step::RemoveNode(node.clone()));
     }
+    steps.extend(desired.named.recover.iter().flat_map(|it| &it.given_up).cloned().map(Step::RemoveNode));
     delete(steps, objects)
 }
 
@@ -44,7 +45,7 @@ fn delete(mut steps: Vec<Step>, objects: Vec<ObjectId>) -> Phase {
     Phase { id: PhaseId::Remove, steps, gate }
 }
 
-/// Whether an object is a Secret in which earlier versions kept a component's private keys.
+/// Whether an object is a Secret of format 1 with a component's private keys.
 fn is_former_secret(id: &ObjectId) -> bool {
     const COMPONENTS: [&str; 5] =
         [KUBE_APISERVER, KUBE_CONTROLLER_MANAGER, KUBE_SCHEDULER, KUBE_PROXY, FLANNEL];

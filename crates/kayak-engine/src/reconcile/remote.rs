@@ -90,7 +90,7 @@ pub async fn is_alive(client: &kube::Client, node: &str) -> Result<bool, RemoteE
 }
 
 /// Lists the joined nodes that do not trust the cluster's present CA yet, for example because they are off.
-pub async fn not_following(cluster: &ClusterHandle, ca: &[u8]) -> Result<Vec<String>, RemoteError> {
+pub(crate) async fn not_following(cluster: &ClusterHandle, ca: &[u8]) -> Result<Vec<String>, RemoteError> {
     let nodes = Api::<Node>::all(cluster.client().clone()).list_metadata(&ListParams::default()).await;
     let digest = short_digest(ca);
     let mut joined = recorded(cluster).await?;
@@ -153,7 +153,11 @@ pub async fn remove(
 }
 
 /// Removes the label of controllers from a node, and waits until its agent has left etcd.
-pub async fn demote(cluster: &ClusterHandle, node: &str, timeout: Duration) -> Result<(), RemoteError> {
+pub(crate) async fn demote(
+    cluster: &ClusterHandle,
+    node: &str,
+    timeout: Duration,
+) -> Result<(), RemoteError> {
     let label = &cluster.assets.cluster.config.controller_label.name;
     let patch = json!({ "metadata": { "labels": { label: null } } });
     let patched =
@@ -162,10 +166,11 @@ pub async fn demote(cluster: &ClusterHandle, node: &str, timeout: Duration) -> R
     wait_for_demotion(cluster.client(), node, timeout).await
 }
 
-/// Removes a controller that was lost for good, after etcd has continued without it.
-pub async fn remove_lost(cluster: &ClusterHandle, node: &str) -> Result<(), RemoteError> {
-    forget_controller(cluster.client(), node).await?;
-    delete(cluster, node).await.map(drop)
+/// Deletes what the API has of a node that never returns. The list of controllers comes last: an interrupted takeover finds the
+/// node there again.
+pub(crate) async fn forget_node(cluster: &ClusterHandle, node: &str) -> Result<(), RemoteError> {
+    delete(cluster, node).await?;
+    forget_controller(cluster.client(), node).await
 }
 
 /// Removes a node from the list of controllers, to which its own agent may have added it.
@@ -179,7 +184,7 @@ pub(crate) async fn forget_controller(client: &kube::Client, node: &str) -> Resu
 /// Deletes what the API has of a node. Returns the token with which it had joined, if that was still valid.
 async fn delete(cluster: &ClusterHandle, node: &str) -> Result<Option<String>, RemoteError> {
     // The client may have used the API server of the removed node.
-    let client = &api::client(&cluster.assets.kubeconfig()).await?;
+    let client = &cluster.reconnect(true).await?;
     let record = records(&data(client, JOINED_CONFIG_MAP).await?).remove(node);
     // From here on the API rejects the node.
     forget(client, JOINED_CONFIG_MAP, node).await?;

@@ -7,14 +7,14 @@ use std::time::Instant;
 
 use async_trait::async_trait;
 use camino::{Utf8Path, Utf8PathBuf};
-use kayak_core::base::paths::{BINARY, BINARY_DIR};
+use kayak_core::base::paths::{BINARY, BINARY_DIR, CHECKPOINTS_DIR};
 use kayak_core::cluster::{Cluster, MachineFacts};
 use kayak_core::health::preflight::Finding;
 use kayak_core::node::disk::{Disk, GIB};
 use kayak_core::plan::ContainerState;
 use kayak_engine::driver::{
-    Cause, ClusterSpec, Comparison, Driver, DriverError, ExecIo, MountReport, NetworkReport, NodeFile,
-    NodeId, NodeSpec, PERSISTENT, WrittenPath,
+    Cause, ClusterSpec, Comparison, Driver, DriverError, ExecIo, FileContent, MountReport, NetworkReport,
+    NodeFile, NodeId, NodeSpec, PERSISTENT, WrittenPath,
 };
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 
@@ -107,6 +107,7 @@ impl Driver for SimDriver {
             None => world.node = Some(Node::new(spec.clone())),
         });
         self.sim.effect("copy the images").await;
+        self.sim.change(World::take_room)?;
         self.sim.change(|world| {
             let images = world.prepared_images.iter().cloned();
             world.node.iter_mut().for_each(|node| node.images.extend(images.clone()));
@@ -138,6 +139,7 @@ impl Driver for SimDriver {
             }
             let running =
                 Running { spec: node.spec.clone(), age: 0, units_ready: false, processes: [].into() };
+            world.starts += usize::from(node.running.is_none());
             node.running.get_or_insert(running);
             Ok(())
         })
@@ -149,9 +151,9 @@ impl Driver for SimDriver {
         Ok(())
     }
 
-    async fn remove(&self, _: &NodeId) -> Result<(), DriverError> {
+    async fn remove(&self, id: &NodeId) -> Result<(), DriverError> {
         self.sim.effect("remove the node").await;
-        self.sim.change(|world| world.node = None);
+        self.sim.change(|world| drop(world.node.take_if(|node| node.spec.id == *id)));
         Ok(())
     }
 
@@ -183,6 +185,11 @@ impl Driver for SimDriver {
             [BINARY, "agent-status", "--follow"] => {
                 self.follow_status(stdout).await.map_err(|e| fail(e.into()))
             }
+            [BINARY, "etcd-remove", node] => {
+                self.sim.effect(&format!("remove the member of {node}")).await;
+                self.sim.change(|world| world.other_members.remove(*node));
+                Ok(0)
+            }
             // No pods of users are simulated.
             [BINARY, "stop-pods"] => Ok(0),
             ["rm", "-f" | "-rf", paths @ ..] => Ok(self.remove_files(paths).await),
@@ -193,6 +200,13 @@ impl Driver for SimDriver {
             }
             // kayak installs itself for pods, which are simulated.
             ["sh", "-c", script] if script.contains(BINARY_DIR) => Ok(0),
+            ["sh", "-c", script, volume] if script.contains("mkdir") => {
+                self.sim.effect(&format!("create {volume}")).await;
+                self.sim.change(|world| {
+                    world.node.as_mut().unwrap().volumes.entry((*volume).into()).or_default();
+                });
+                Ok(0)
+            }
             // Programs that collect evidence after a timeout.
             _ => Ok(1),
         }
@@ -201,6 +215,9 @@ impl Driver for SimDriver {
     async fn put(&self, id: &NodeId, files: &[NodeFile]) -> Result<(), DriverError> {
         for NodeFile { path, content } in files {
             self.sim.effect(&format!("put {path}")).await;
+            if matches!(content, FileContent::CopyOf(_)) {
+                self.sim.change(World::take_room)?;
+            }
             assert!(PERSISTENT.iter().any(|dir| path.starts_with(dir)), "`{path}` would not last");
             let written = self.sim.change(|world| {
                 let node = world.node.as_mut()?;
@@ -215,6 +232,9 @@ impl Driver for SimDriver {
     }
 
     async fn get(&self, _: &NodeId, path: &Utf8Path) -> Result<Option<Vec<u8>>, DriverError> {
+        if path.starts_with(CHECKPOINTS_DIR) {
+            return Ok(self.sim.world().has_checkpoints.then(Vec::new));
+        }
         Ok(self.sim.world().node.as_ref().and_then(|node| node.read(path).map(<[u8]>::to_vec)))
     }
 

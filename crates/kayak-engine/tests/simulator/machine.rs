@@ -6,21 +6,29 @@ use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use kayak_core::base::chain::chain;
+use kayak_core::base::names::{CONTROLLERS_CONFIG_MAP, JOINED_CONFIG_MAP};
 use kayak_core::cluster::{Cluster, Images};
 use kayak_core::config::Config;
+use kayak_core::node::shutdown::StopMode;
+use kayak_core::object::{Object, ObjectId};
 use kayak_core::pki::{Authority, KeyStore};
 use kayak_core::plan::{Named, Plan};
 use kayak_core::render::assets::{Assets, Content};
 use kayak_engine::cluster::ClusterHandle;
+use kayak_engine::driver::Cause;
 use kayak_engine::event::Event;
+use kayak_engine::operations::OperationError;
+use kayak_engine::reconcile::execute::Executor;
 use kayak_engine::reconcile::{Options, ReconcileError, decide, reconcile};
 use kayak_engine::store::asset_dir::{self, Write};
 use kayak_engine::store::keystore;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 use time::OffsetDateTime;
 use tokio::task::JoinSet;
 
 use crate::driver::{SimDriver, facts};
+use crate::objects::{Key, Path, Stored};
 use crate::sim::{Fault, Sim};
 use crate::world::World;
 use crate::{api, life};
@@ -81,6 +89,13 @@ impl Machine {
         Self { sim, directory, cuts: Vec::new(), renderings, _life: life }
     }
 
+    /// A machine with a cluster that is up.
+    pub(crate) async fn running(desired: &UpRequest) -> Self {
+        let mut machine = Self::new(World::default());
+        assert_eq!(machine.run(desired, None).await, Ending::Done);
+        machine
+    }
+
     pub(crate) fn copy(&self) -> Self {
         let renderings = Arc::clone(&self.renderings);
         let copy = Self { renderings, ..Self::new(self.sim.world().clone()) };
@@ -122,6 +137,9 @@ impl Machine {
     /// Renders the assets with the kept keys and manual edits.
     pub(crate) fn render(&self, desired: &UpRequest) -> (Assets, BTreeMap<String, String>) {
         let (cluster, mut keys) = (cluster(desired), self.keys());
+        if let Some(step) = desired.named.rotation {
+            keystore::rotate(&mut keys, step, OffsetDateTime::now_utc()).unwrap();
+        }
         // The files in the configuration stand for a CA that the cluster does not know.
         if cluster.config.pki.etcd_ca.is_some() {
             keys.pairs.remove(Authority::Etcd.id());
@@ -143,7 +161,7 @@ impl Machine {
         (assets, issued)
     }
 
-    fn handle(&self, assets: Assets) -> ClusterHandle {
+    pub(crate) fn handle(&self, assets: Assets) -> ClusterHandle {
         let Images { node, kubernetes, etcd, coredns, flannel, pause, add_ons, .. } =
             assets.cluster.images.clone();
         let bundle = [node, kubernetes, etcd, coredns, flannel, pause]
@@ -176,14 +194,26 @@ impl Machine {
 
     /// Runs `kayak up`, to its end unless a fault is injected.
     pub(crate) async fn run(&mut self, desired: &UpRequest, fault: Option<(usize, Fault)>) -> Ending {
+        self.operate(fault, async |machine| machine.up(desired).await).await
+    }
+
+    /// Runs an operation, to its end unless a fault is injected.
+    pub(crate) async fn operate<T>(
+        &mut self,
+        fault: Option<(usize, Fault)>,
+        operation: impl AsyncFnOnce(&Self) -> Result<T, Cause>,
+    ) -> Ending {
         self.sim.begin(fault);
         let ending = tokio::select! {
             biased;
             () = self.sim.killed() => Ending::Killed,
-            done = self.up(desired) => match done {
+            done = Box::pin(operation(self)) => match done {
                 Ok(_) => Ending::Done,
-                Err(ReconcileError::Unsafe(note)) => panic!("interrupted {:?}; a plan that {note}", self.cuts),
-                Err(error) => Ending::Failed(chain(&error)),
+                Err(error) => {
+                    let is_unsafe = matches!(error.downcast_ref(), Some(ReconcileError::Unsafe(_)));
+                    assert!(!is_unsafe, "interrupted {:?}; {error}", self.cuts);
+                    Ending::Failed(chain(&*error))
+                }
             },
         };
         if fault.is_some() {
@@ -192,10 +222,10 @@ impl Machine {
         ending
     }
 
-    async fn up(&self, desired: &UpRequest) -> Result<bool, ReconcileError> {
+    pub(crate) async fn up(&self, desired: &UpRequest) -> Result<bool, Cause> {
         let (assets, issued) = self.render(desired);
         let options = Options {
-            stop_mode: kayak_core::node::shutdown::StopMode::Graceful,
+            stop_mode: StopMode::Graceful,
             directory: &self.kept(),
             issued: &issued,
             named: &self.named(desired),
@@ -205,7 +235,49 @@ impl Machine {
             build_bundle: &|| Ok(()),
         };
         let report = |event: Event| self.sim.pass(&format!("{event:?}"));
-        reconcile(&self.handle(assets), &options, &report).await
+        Ok(reconcile(&self.handle(assets), &options, &report).await?)
+    }
+
+    /// Runs an operation that makes its own plan.
+    pub(crate) async fn execute<T>(
+        &self,
+        assets: Assets,
+        operation: impl AsyncFnOnce(&Executor<'_>) -> Result<T, OperationError>,
+    ) -> Result<T, Cause> {
+        let (cluster, directory) = (&self.handle(assets), &self.kept());
+        let report = &|event: Event| self.sim.pass(&format!("{event:?}"));
+        match operation(&Executor { cluster, directory, report, timeout: TIMEOUT, stop_mode: StopMode::Now })
+            .await
+        {
+            Err(OperationError::Plan(error)) => Err(error.into()),
+            done => Ok(done?),
+        }
+    }
+
+    /// Creates an object as a user does.
+    pub(crate) fn create(&self, object: &Value) -> Key {
+        let id = Object::new(object.clone()).unwrap().id();
+        let apply = |stored: &mut Stored| assert!(stored.apply("kubectl", object, false).is_ok());
+        self.sim.change_etcd(|etcd| etcd.change(&id, apply));
+        Key::of(&id)
+    }
+
+    /// Adds the objects of a controller that joined: its Node, the records, and the list of controllers.
+    pub(crate) fn add_controller(&self, node: &str) -> [Key; 3] {
+        let node_key =
+            self.create(&json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "name": node } }));
+        let [records, list] =
+            [(JOINED_CONFIG_MAP, "{}"), (CONTROLLERS_CONFIG_MAP, "192.0.2.12:6443")].map(|(map, entry)| {
+                let (id, path) = (ObjectId::in_system("v1", "ConfigMap", map), Path::keys(&["data", node]));
+                self.sim
+                    .change_etcd(|etcd| etcd.change(&id, |it| it.update("agent", path, Some(json!(entry)))));
+                Key::of(&id)
+            });
+        [node_key, records, list]
+    }
+
+    pub(crate) fn get(&self, key: &Key) -> Option<Value> {
+        self.sim.etcd(|etcd| etcd.objects.get(key).map(Stored::value))
     }
 
     /// Lists everything that two clusters of one configuration have in common.

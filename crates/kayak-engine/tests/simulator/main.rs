@@ -13,11 +13,16 @@ mod driver;
 mod life;
 mod machine;
 mod objects;
+mod reboot;
 mod recovery;
+mod restore;
+mod resume;
+mod rotation;
 mod seeds;
 mod settings;
 #[path = "../../../kayak-core/tests/common/settings.rs"]
 mod settings_table;
 mod sim;
 mod slow_machine;
+mod take_over;
 mod world;
