@@ -144,7 +144,11 @@ pub fn cluster_returns_to_its_backup() {
     );
 
     let before = revision(&cluster);
-    assert!(saved.restore(&cluster, FIRST, &[]).contains("+ secrets/default/precious"));
+    // The text lists only 20 objects, and on a slow machine the writer's ConfigMaps are more.
+    let printed = saved.restore(&cluster, FIRST, &["--output=json"]);
+    let mut events = printed.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
+    let changes = &events.find(|event| event["event"] == "backup").expect(&printed)["changes"];
+    assert!(changes["created"].as_array().unwrap().contains(&"secrets/default/precious".into()), "{changes}");
     assert!(revision(&cluster) > before + 1_000_000);
     assert_eq!(cluster.script(FIRST, "cat /var/volumes/.kayak-before-*/db/file"), "damaged\n");
     cluster.expect(0, &["etcd", "defrag"], &[FIRST]);
